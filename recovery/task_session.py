@@ -25,7 +25,7 @@ from weakref import WeakSet
 from recovery.errors import Misconfigured
 from recovery.queue import Queue, database_runtime
 from recovery.queue.async_methods import AsyncMethods
-from recovery.queue.joining import is_async
+from recovery.queue.joining import SessionLock, is_async
 from recovery.queue.methods import Methods, before_own_send
 from recovery.queue.places import engine_in_use, is_same_place
 from recovery.storage.log import warn_once
@@ -112,8 +112,7 @@ class TaskSession:
         self._saw_other_commit = False
         self._guard = guard
         self._process_id = os.getpid()
-        self._task_lock = asyncio.Lock()
-        self._lock_owner: asyncio.Task[Any] | None = None
+        self.task_lock = SessionLock().held
         self._committing: SessionTransaction | None = None
         self._has_failed = False
         self._savepoints: WeakSet[SessionTransaction] = WeakSet()
@@ -139,22 +138,6 @@ class TaskSession:
             # Hooks that run after the block send in their own transactions. Threads and asyncio tasks that were started
             # in the block still see this session, because they have a copy of the context.
             task_session.reset(session_token)
-
-    @asynccontextmanager
-    async def task_lock(self) -> AsyncIterator[None]:
-        """Acquire the lock that lets only one asyncio task use the session at a time.
-
-        The lock is reentrant, so that the session's event listeners can send messages too.
-        """
-        if self._lock_owner is asyncio.current_task():
-            yield
-            return
-        async with self._task_lock:
-            self._lock_owner = asyncio.current_task()
-            try:
-                yield
-            finally:
-                self._lock_owner = None
 
     def commit(self, session: Session) -> None:
         """Commit the session, and mark the attempt as failed if the commit raises."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import sqlalchemy as sa
 
@@ -99,6 +101,31 @@ def is_same_database(connection: sa.Connection, transactions: Transactions) -> b
     return backend is backend_of(own.engine) and backend.is_same_database(connection, own.engine, own.read)
 
 
+class SessionLock:
+    """Lets only one asyncio task use a session at a time. It is reentrant, so that event listeners can send too."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._owner: asyncio.Task[Any] | None = None
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[None]:
+        """Hold the lock during an `async with` block."""
+        if self._owner is asyncio.current_task():
+            yield
+            return
+        async with self._lock:
+            self._owner = asyncio.current_task()
+            try:
+                yield
+            finally:
+                self._owner = None
+
+
+_locks: WeakValueDictionary[int, SessionLock] = WeakValueDictionary()
+"""The lock of each session or connection that has a call in progress, by its `id()`."""
+
+
 class AsyncJoined(AsyncMethods):
     """The queue's methods bound to the transaction of an AsyncConnection or AsyncSession.
 
@@ -115,10 +142,12 @@ class AsyncJoined(AsyncMethods):
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
         check_same_session(self._scope, self._bind)
-        if self._methods is None:
-            queue = await self._open_queue()
-            self._methods = await self._bind.run_sync(queue.on)
-        result: R = await self._bind.run_sync(lambda _: call(self._methods))
+        # Under `asyncio.gather`, the savepoints of several calls would otherwise interleave.
+        async with _locks.setdefault(id(self._bind), SessionLock()).held():
+            if self._methods is None:
+                queue = await self._open_queue()
+                self._methods = await self._bind.run_sync(queue.on)
+            result: R = await self._bind.run_sync(lambda _: call(self._methods))
         return result
 
 

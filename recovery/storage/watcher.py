@@ -90,13 +90,16 @@ class WakeDelay:
 
     def give_way(self) -> None:
         """Take the longest delay, so that a busy or failing worker does not attract the new tasks."""
-        self._seconds = min(self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
+        self._seconds = self._seconds_max()
 
     def record_poll(self) -> None:
         """Double the worker's polling delay, up to a limit, if the worker has been idle since its last poll."""
         if not self._has_worked:
-            self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
+            self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self._seconds_max())
         self._has_worked = False
+
+    def _seconds_max(self) -> float:
+        return min(self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
 
     def longest_seconds(self) -> float:
         """Return the longest time that the worker should wait before its next poll for tasks."""

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from recovery import (
+    App,
     Busy,
     Misconfigured,
     Queue,
@@ -132,3 +133,20 @@ def test_10_1_a_transaction_that_the_caller_has_aborted(database_url, queue, dri
                 methods.claim("w")
 
     on_connection(database_url, driver, scenario)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_10_1_gathered_sends_on_one_session_take_turns(database_url, queue, driver):
+    engine = create_async_engine(sa.make_url(database_url).set(drivername=f"postgresql+{driver}"))
+    sessions = async_sessionmaker(engine)
+    app = App(session=sessions, principal="shop")
+    mail = app.task(lambda order: None, name="mail")
+
+    async def main():
+        for _ in range(2):
+            async with sessions.begin() as session:
+                await asyncio.gather(*(mail.on(session).send(order) for order in range(3)))
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert len(queue.tasks()) == 6
