@@ -75,12 +75,12 @@ SUCCESSES_PER_RETRY: Final = 10
 Successes are counted over the last `SUCCESS_SECONDS`.
 """
 URGENCY: Final = (
-    (kinds.QUESTIONS,),
     (kinds.QUEUE_PAUSED, kinds.WORKERS_PAUSED, kinds.NO_WORKER),
     (kinds.RUNNING_LONG,),
     (Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
     (kinds.LIMITS_IGNORED,),
     (kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
+    (kinds.QUESTIONS,),
 )
 """The kinds of concern in groups of equal urgency, most urgent first, so that causes precede their consequences.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
@@ -21,11 +22,11 @@ from recovery.operations.sampling import Sample, complete_sample, is_work
 from recovery.operations.workload import MINUTE, WorkloadRepository
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.deleted_runs import DROPPED, DeletedRunRepository
-from recovery.repositories.entries import first_claimed_at
+from recovery.repositories.entries import TASK, Kind
 from recovery.repositories.keys import SEPARATOR
 from recovery.repositories.tasks.lists import function_name
 from recovery.repositories.tasks.put_off import waiting_since
-from recovery.storage.backends.sql import rounded_down
+from recovery.storage.backends.sql import is_same, rounded_down
 from recovery.storage.schema import in_state
 
 BEHIND_SECONDS: Final = 120
@@ -213,9 +214,6 @@ class Backlogs(Repository):
         earliest = self.now - history.steps * STEP_SECONDS
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
-        # If a task ran several times, only its waits before the first and the last run are counted.
-        first_claim = first_claimed_at(self.tables)
-        has_waited_before = is_member & (tasks.c.available_at > tasks.c.received_at) & (first_claim > earliest)
         # The tasks that have started most recently are those just before the first one that still waits.
         tops = [first_waiting - 1] if backlog.key is not None else [last_number, first_waiting - 1]
         share = backlog.size / (last_number - first_waiting + 1)
@@ -224,7 +222,7 @@ class Backlogs(Repository):
         for sample in samples:
             start_ages = self._add(history, sample, since, left_at, has_left)
             exact_ages += [] if sample.is_estimate else start_ages
-            self._add(history, sample, tasks.c.received_at, first_claim, has_waited_before)
+            self._add_earlier_runs(history, sample, is_member, self.now - backlog.oldest_at)
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
@@ -238,6 +236,29 @@ class Backlogs(Repository):
                     arrival_age = start_age + row.wait_minutes * MINUTE_STEPS
                     history.add(float(row.run_count), arrival_age, start_age, was_dropped=row.function == DROPPED)
         return history
+
+    def _add_earlier_runs(
+        self, history: History, sample: Sample, is_member: sa.ColumnElement[bool], wait_seconds_max: float
+    ) -> None:
+        """Add the waits of tasks that have run more than once: before the first run, and between a workflow's steps."""
+        tasks = self.tables.tasks
+        journal = self.tables.journal
+        run = journal.alias("run")
+        is_earlier = (journal.c.number == run.c.number, journal.c.subject == TASK, journal.c.fence < run.c.fence)
+        previous_end = first_by(
+            sa.select(journal.c.ended_at).where(*is_earlier), journal.c.fence.desc()
+        ).scalar_subquery()
+        # The journal does not record when a workflow woke up. Assume that it waited no longer than tasks do now.
+        woken_at = run.c.claimed_at - wait_seconds_max
+        since = sa.case((previous_end < woken_at, woken_at), else_=sa.func.coalesce(previous_end, tasks.c.received_at))
+        is_counted = sa.and_(
+            is_member,
+            tasks.c.available_at > tasks.c.received_at,
+            run.c.claimed_at > self.now - history.steps * STEP_SECONDS,
+            previous_end.is_(None) | run.c.kind.in_((Kind.SUSPENDED.value, Kind.SLEPT.value)),
+        )
+        runs = sample.source.join(run, is_same(run.c.number, tasks.c.number) & (run.c.subject == TASK))
+        self._add(history, replace(sample, source=runs), since, run.c.claimed_at, is_counted)
 
     def _add(
         self,
@@ -308,7 +329,8 @@ class Backlogs(Repository):
             return status.limit.reason + ending, suggested("limit", status.queue)
         slots = slots_of(status.queue, workers)
         has_free_slot = not status.waiting or (slots is not None and slots.busy < slots.count)
-        if key is not None and has_free_slot:
+        # One key's backlog is not a lack of slots if the other tasks start promptly, even if all slots are busy now.
+        if key is not None and (has_free_slot or (key is backlog and not self._have_others_waited(status.queue, key))):
             return about_key, suggested("list", state=states.OPEN, queue=status.queue, key=key.key)
         if slots is not None and 2 * slots.busy < slots.count:
             return f"{busy_text(slots)}, so a limit or a pause may hold it back{ending}", suggested(
@@ -318,6 +340,14 @@ class Backlogs(Repository):
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
         busy = f"{status.running} are running" if slots is None else busy_text(slots)
         return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)
+
+    def _have_others_waited(self, queue: str, backlog: Backlog) -> bool:
+        """Return whether a task outside a key's backlog has been claimable for more than a few seconds."""
+        tasks = self.tables.tasks
+        is_waiting = in_state(tasks, states.PENDING) & (tasks.c.queue == queue)
+        is_late = tasks.c.available_at < self.now - STEP_SECONDS
+        exists = sa.exists().where(is_waiting, is_late, tasks.c.key.is_distinct_from(backlog.key))
+        return bool(self.execute(sa.select(exists)).scalar())
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
         """Return a suggested command for starting a worker on the queue."""

@@ -66,11 +66,16 @@ class LongRuns(Repository):
         usual = self._workload.usual_runs(sorted({queue for queue, _ in inactive})) if inactive else {}
         for (queue, function), rows in inactive.items():
             runs = usual.get((queue, function), Runs())
-            if len(runs.seconds) < USUAL_RUNS_MIN and self.now - rows[0].active_at > HOUR:
-                runs = self._long_runs(queue, function)
-            limit = _hang_threshold_seconds(runs)
+            limit: float = HOUR
+            usually = "is not known to take that long"
+            if len(runs.seconds) >= USUAL_RUNS_MIN:
+                limit = _hang_threshold_seconds(runs)
+                usually = f"usually takes {span(runs.percentile(50) or 0)}"
+            elif self.now - rows[0].active_at > HOUR:
+                limit = max(HOUR, LONGEST_FACTOR * self._longest_recent_seconds(queue, function))
             if hung := [row for row in rows if self.now - row.active_at > limit]:
-                yield hung, _usual_time_text(queue, function, runs)
+                subject = f"{function}()" if function else f"a task of {queue!r}"
+                yield hung, f"{subject} {usually}"
 
     def _inactive_tasks(self, condition: sa.ColumnElement[bool]) -> list[Any]:
         tasks = self.tables.tasks
@@ -88,35 +93,27 @@ class LongRuns(Repository):
         rows = self.execute(running.where(condition, active_at <= self.now - LONG_SECONDS_MIN))
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
-    def _long_runs(self, queue: str, function: str | None) -> Runs:
-        """Return the durations of a function's recent slow but successful runs.
+    def _longest_recent_seconds(self, queue: str, function: str | None) -> float:
+        """Return the longest of a function's last five slow but successful runs, or 0 if it has had fewer.
 
-        They keep a job that is rare and always slow, such as a nightly export, from being reported as hung.
+        This keeps a job that is rare and always slow, such as a nightly export, from being reported as hung.
         """
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at
-        # The regular sample misses rare functions. Only runs that raise the hang threshold above an hour matter.
+        # The regular sample misses rare functions. Reading the function of only the slow runs keeps this quick.
         is_long = (tasks.c.state == states.DONE) & (tasks.c.queue == queue) & (seconds > HOUR / MEDIAN_FACTOR)
         is_wanted = sa.case((is_long, function_name(self.tables).is_not_distinct_from(function)), else_=sa.false())
         newest = sa.select(seconds.label("seconds"), is_wanted.label("is_wanted")).order_by(tasks.c.number.desc())
         rows = newest.limit(SEARCHED_TASKS_MAX).subquery().c
         runs = sa.select(rows.seconds).where(rows.is_wanted).limit(USUAL_RUNS_MIN)
-        return Runs(seconds=list(self.execute(runs).scalars()))
+        durations: list[float] = list(self.execute(runs).scalars())
+        return max(durations) if len(durations) == USUAL_RUNS_MIN else 0.0
 
 
 def _hang_threshold_seconds(runs: Runs) -> float:
     """Return the number of seconds without progress after which a task counts as hung, based on past run times."""
-    if len(runs.seconds) < USUAL_RUNS_MIN:
-        return HOUR
     return max(
         MEDIAN_FACTOR * (runs.percentile(50) or 0),
         P95_FACTOR * (runs.percentile(95) or 0),
         min(LONGEST_FACTOR * max(runs.seconds), HOUR),  # Capped, so that one past hang does not mask the next for long.
     )
-
-
-def _usual_time_text(queue: str, function: str | None, runs: Runs) -> str:
-    subject = f"{function}()" if function else f"a task of {queue!r}"
-    if len(runs.seconds) < USUAL_RUNS_MIN:
-        return f"{subject} is not known to take that long"
-    return f"{subject} usually takes {span(runs.percentile(50) or 0)}"

@@ -849,3 +849,19 @@ def test_8_14_a_task_that_has_recovered_and_delays_itself_is_not_retrying(queue)
     queue.release(queue.claim("w"), delay=300)
     assert "retrying" not in concerns(queue)
     assert not queue.tasks(state="retrying")
+
+
+def test_8_14_a_batch_of_workflows_that_drains_needs_no_attention(queue, clock):
+    reported = set()
+
+    def work(_payload, task):
+        clock.advance(10)
+        queue.note_worker("w")
+        reported.update(concerns(queue))
+        task.sleep(1)
+        task.sleep(1)
+
+    send(queue, 20, None)
+    run_claimable(queue, work)
+    assert len(queue.tasks(state="done")) == 20
+    assert not reported

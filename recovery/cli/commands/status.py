@@ -129,6 +129,8 @@ def concern_lines(concern: Concern) -> Iterator[str]:
     if concern.groups[GROUPS_MAX:]:
         others = concern.count - sum(group.count for group in concern.groups[:GROUPS_MAX])
         yield f"    {'about ' * concern.groups[0].is_estimate}{others} more in smaller groups"
+    elif concern.groups and concern.groups[0].is_estimate:
+        yield "    The groups come from a sample, which can miss small ones."
     yield f"    {concern.command}"
 
 
