@@ -126,7 +126,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
         {WITH_SUBMODULE}
         echo changed | tee web/node_modules/a web/node_modules/ui/index.js library/README README
         git -C library commit -qam Litter && git commit -qam Litter"""
-    result = shop.task(script, check=check, check_copy=["*.env"]).result
+    result = shop.task(script, check=check, check_copy=["*.env", "lib/vendor"]).result
     assert result["changed_files"] == ["web/ui/index.js"]
     assert result["uncommitted"] == ["lib/other", "lib/vendor/c", "test.env"]
     kept = Path(result["kept_worktree"])
@@ -684,3 +684,16 @@ def test_15_16_a_result_names_the_branch_that_a_follow_up_uses(shop):
     second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
     shop.work("touch footer", check="test -e cart && test -e reviewed")
     assert shop.queue.task(second_id).result["branch"] == first.result["branch"]
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_an_ignored_folder_is_not_copied_in_part(shop):
+    assert shop.task("mkdir -p lib/js/vendor; touch lib/js/vendor/a lib/b", check="test ! -e lib").state == "done"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_the_scripts_of_pnpm_point_into_the_checkout(shop):
+    script = "mkdir -p node_modules/.bin; echo NODE_PATH=$PWD > node_modules/.bin/jest"
+    assert shop.task(script, check='. node_modules/.bin/jest; test "$NODE_PATH" = "$PWD"').state == "done"

@@ -37,6 +37,7 @@ SPARSE_WARNING: Final = (
 )
 RELOCATED: Final = (
     "bin/*",
+    ".bin/*",
     "site-packages/*.pth",
     "site-packages/*.egg-link",
     "site-packages/__editable__*.py",

@@ -51,20 +51,19 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
     # `top` is the root of the worktree, or of one of its submodules.
     sources = _source_folders(top)
 
+    def is_named(path: Path) -> bool:
+        return _matches(path.relative_to(worktree), patterns)
+
     @cache
     def is_wanted(path: Path) -> bool:
-        if path == top:
-            return False
-        is_named = bool(patterns) and _matches(path.relative_to(worktree), patterns)
-        if is_wanted(path.parent) or is_named:
-            return True
         # A `vendor` folder with tracked files may be one of the project's own packages.
-        return _is_dependency(path) and not (path in sources and path.name in AMBIGUOUS)
+        return is_named(path) or (_is_dependency(path) and not (path in sources and path.name in AMBIGUOUS))
 
-    def is_leaf(path: Path) -> bool:
-        return is_wanted(path) or (not patterns and _is_disposable(path, top))
-
-    yield from filter(is_wanted, _descend(_ignored(top), is_leaf=is_leaf))
+    for ignored in _ignored(top):
+        if any(map(is_wanted, _lineage(ignored, top))):
+            yield ignored
+        elif patterns:  # Copy part of an ignored folder only on request, because a build may take it for the whole.
+            yield from filter(is_named, _descend([ignored], is_leaf=is_named))
 
 
 def ignored_paths(top: Path) -> list[Path]:
