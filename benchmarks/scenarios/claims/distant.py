@@ -62,7 +62,8 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 def judged_count(points: Sequence[Point]) -> int:
     """Return the number of workers that the verdict is about: the largest, or the second if only that was fair."""
     largest_counts = sorted({int(point["workers"]) for point in points}, reverse=True)[:2]
-    return next((count for count in largest_counts if is_fair(points, count)), largest_counts[0])
+    contended = [count for count in largest_counts if count >= max(2, largest_counts[0] / 2)]
+    return next((count for count in contended if is_fair(points, count)), largest_counts[0])
 
 
 def round_trips_ms(points: Sequence[Point], workers: int) -> list[float]:
