@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
@@ -11,6 +10,7 @@ from typing import Final, TypeVar
 from starlette.requests import Request
 
 from recovery.http.service import Service
+from recovery.model.durations import RANDOM
 from recovery.model.messages import Access
 from recovery.queue.waking import AsyncAlarm, Wake, Watching
 
@@ -48,7 +48,7 @@ class Context:
                 while (
                     result is None and (seconds_left := until - time.monotonic()) > 0 and not self.service.is_ending()
                 ):
-                    await alarm.sleep(min(random.uniform(*POLL_SECONDS), seconds_left))
+                    await alarm.sleep(min(RANDOM.uniform(*POLL_SECONDS), seconds_left))
                     # Limit how many repeated polls run at the same time, and check the token again before each one.
                     async with poll_slots:
                         await self.service.authenticate(self.request)

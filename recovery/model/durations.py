@@ -6,8 +6,11 @@ import math
 import re
 from contextlib import suppress
 from fractions import Fraction
+from random import SystemRandom
 from typing import Final
 
+RANDOM: Final = SystemRandom()
+"""The source of random delays. Using Python's global generator would disturb an application that has seeded it."""
 _UNITS: Final = {
     1: "s sec secs second seconds",
     60: "m min mins minute minutes",

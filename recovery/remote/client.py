@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import random
 import re
 import ssl
 import time
@@ -18,6 +17,7 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError, ProtocolError, Pr
 from recovery import errors
 from recovery.compat.wire import PROTOCOL_HEADER
 from recovery.errors import Misconfigured
+from recovery.model.durations import RANDOM
 from recovery.model.messages import Claim
 from recovery.queue.waking import CANCELLATIONS
 from recovery.remote.connections import Connections
@@ -114,7 +114,7 @@ class Client:
                     raise
                 if not error.retryable or time.monotonic() > give_up_at:
                     raise unknown from error
-            time.sleep(random.uniform(*PAUSE_SECONDS))
+            time.sleep(RANDOM.uniform(*PAUSE_SECONDS))
 
     def _send_within_rate(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
         """Send a request, waiting and retrying for as long as the service rejects it because of the rate limit."""
@@ -125,7 +125,7 @@ class Client:
                 warn_once(f"The token's rate of {error.rate} is used up. Messages wait until it allows them.")
                 until = time.monotonic() + error.retry_after_seconds
                 while time.monotonic() < until:
-                    time.sleep(random.uniform(*PAUSE_SECONDS))
+                    time.sleep(RANDOM.uniform(*PAUSE_SECONDS))
                     if self._is_closed or CANCELLATIONS.get():
                         raise
 

@@ -7,7 +7,6 @@ run by `upgrades.revisions`, which is imported lazily because it loads Alembic.
 from __future__ import annotations
 
 import logging
-import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -17,6 +16,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured, RecoveryError, SchemaMismatch, StatementFailed
+from recovery.model.durations import RANDOM
 from recovery.storage import backends
 from recovery.storage.backends.base import DEPENDENT_OBJECTS, is_autocommit
 from recovery.storage.backends.postgresql.migrations import (
@@ -266,4 +266,4 @@ def _retry_while_busy(upgrade: Callable[[], str]) -> str:
         except Busy:
             if time.monotonic() > give_up_at:
                 raise
-        time.sleep(random.uniform(0.1, 1.0))
+        time.sleep(RANDOM.uniform(0.1, 1.0))

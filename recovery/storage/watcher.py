@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import math
-import random
 import select
 import socket
 import threading
@@ -24,6 +23,7 @@ from typing import Final, NamedTuple
 
 import sqlalchemy as sa
 
+from recovery.model.durations import RANDOM
 from recovery.model.traces import untraced
 from recovery.storage.backends import backend_of
 from recovery.storage.backends.base import Changes, Listener
@@ -242,7 +242,7 @@ class _Watcher:
         for delay in delays:
             delay.interrupt = self.interrupt
         if seconds := min((delay.longest_seconds() for delay in delays), default=0.0):
-            self._sleep(time.monotonic() + random.uniform(0, seconds), listens=False)
+            self._sleep(time.monotonic() + RANDOM.uniform(0, seconds), listens=False)
         for delay in delays:
             delay.interrupt = None
         return bool(delays)

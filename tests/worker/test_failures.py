@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import random
 import threading
 import weakref
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -10,7 +11,7 @@ import pytest
 import sentry_sdk
 from sentry_sdk.transport import Transport
 
-from recovery import App, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
+from recovery import App, Backoff, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -320,3 +321,21 @@ def test_4_28_a_late_hook_is_interrupted_after_a_minute(shop, clock, slots):
     send_task_over_budget(shop, app)
     Worker(shop, app, slots=slots).run(drain=True)
     assert events == ["began"]
+
+
+def test_workers_leave_the_seeded_random_generator_of_a_handler_alone(database_url):
+    app = App()
+    numbers = []
+
+    @app.task(backoff=Backoff(0.01, jitter=True))
+    def draw():
+        numbers.append(random.random())
+        raise KeyError
+
+    with Queue.open(database_url, principal="shop") as shop:
+        shop.note_worker("rival")
+        shop.send(draw.message())
+        random.seed(42)
+        Worker(shop, app).run(drain=True)
+    expected = random.Random(42)
+    assert numbers == [expected.random() for _ in range(3)]
