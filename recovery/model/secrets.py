@@ -13,7 +13,8 @@ from recovery.model.messages import FUNCTION_KEY
 
 MASK: Final = "***"
 SECRET_NAME: Final = re.compile(
-    r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|(api|access|private|signing).?key|credential"
+    r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|credential|jwt|bearer|auth.?header"
+    r"|(api|access|private|signing|encryption|ssh).?key"
     r"|authorization|cookie|(^|[^a-z]|(?-i:(?<=[a-z])(?=[A-Z])))(pass|auth)$",
     re.IGNORECASE,
 )

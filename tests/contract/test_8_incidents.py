@@ -865,3 +865,11 @@ def test_8_14_a_batch_of_workflows_that_drains_needs_no_attention(queue, clock):
     run_claimable(queue, work)
     assert len(queue.tasks(state="done")) == 20
     assert not reported
+
+
+def test_8_19_the_example_of_a_group_is_typical_even_if_each_error_has_an_id(queue, clock):
+    for letter in "abcdefgh":
+        fail(queue, clock, 1, f"HTTPError: order cus_{letter}: 503 Service Unavailable (at sync.py:7)")
+    fail(queue, clock, 3, "HTTPError: order None: 404 Not Found, see the manual (at sync.py:7)")
+    (group,) = concerns(queue)["failed"].groups
+    assert "cus_h: 503" in group.error
