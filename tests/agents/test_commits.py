@@ -697,3 +697,19 @@ def test_15_18_an_ignored_folder_is_not_copied_in_part(shop):
 def test_15_18_the_scripts_of_pnpm_point_into_the_checkout(shop):
     script = "mkdir -p node_modules/.bin; echo NODE_PATH=$PWD > node_modules/.bin/jest"
     assert shop.task(script, check='. node_modules/.bin/jest; test "$NODE_PATH" = "$PWD"').state == "done"
+
+
+@on_sqlite
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("operation", "ending"), [("rebase", "git add README; GIT_EDITOR=true git rebase --continue"), ("merge", "")]
+)
+def test_15_21_the_agent_has_to_finish_a_rebase_or_resolve_a_conflict(shop, operation, ending):
+    script = f"""echo theirs > ~/shop/README; git -C ~/shop commit -qam Theirs
+        echo ours > README; git commit -qam Ours; touch cart; git add cart; git commit -qm Cart
+        git {operation} $(git -C ~/shop rev-parse HEAD)"""
+    task = shop.task(script)
+    assert task.last_error.startswith("the work cannot be committed")
+    shop.work(f"echo both > README; {ending}")
+    assert "the work cannot be committed" in shop.read("prompt")
+    assert shop.queue.task(task.task_id).result["changed_files"] == ["README", "cart"]

@@ -17,7 +17,7 @@ from typing import Any, Final
 from recovery import handlers
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
-from recovery.agents.coding.checks import Check, end_checks, failure_of
+from recovery.agents.coding.checks import Check, check_ready_to_commit, end_checks, failure_of
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, History, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
@@ -179,6 +179,7 @@ class AgentHandler:
 
     def _result_in_worktree(self, payload: Any, claim: Claim, worktree: Worktree) -> dict[str, Any]:
         report, run = self._get_answer(payload, claim, worktree.folder, self._earlier_run(claim))
+        check_ready_to_commit(run, worktree)
         changes = worktree.commit(commit_message(claim), checkpoint_of(claim)[FIRST_COMMIT])
         if self._check is not None:
             self._check.run_on_commit(claim, run, worktree, changes)

@@ -23,7 +23,7 @@ COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "set
 """Module names that are too common to identify an installed module as a copy of the project."""
 WARNING: Final = (
     "The check has imported {name} from {file}, and not from the commit. Set PYTHONPATH in the command, as in "
-    "'PYTHONPATH=src pytest', or let it install the project, as in 'uv run python -m pytest'."
+    "'PYTHONPATH=src pytest', or install the project into a new environment, as in 'uv run python -m pytest'."
 )
 
 

@@ -29,6 +29,7 @@ A worker inherits them if it is started from a git hook.
 """
 AUTHOR: Final = {"GIT_AUTHOR_NAME": "recovery", "GIT_AUTHOR_EMAIL": "recovery@localhost"}
 COMMITTER: Final = {"GIT_COMMITTER_NAME": "recovery", "GIT_COMMITTER_EMAIL": "recovery@localhost"}
+CONFLICT_MARKER: Final = re.compile(rb"^<{7,} ", re.MULTILINE)
 GITLINK_MODE: Final = "160000"
 
 
@@ -68,6 +69,19 @@ def submodules(top: Path) -> dict[str, str]:
     paths = {record.partition("\n")[2] for record in git_records(top, *query)} if git_succeeds(top, *query) else set()
     # Omit other nested clones, because a fresh clone of the repository would not contain them.
     return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
+
+
+def unfinished_operation(folder: Path) -> str | None:
+    """Describe a rebase or conflict that has to be finished before a worktree can be committed, or return None."""
+    git_folder = Path(git(folder, "rev-parse", "--absolute-git-dir"))
+    if any((git_folder / name).exists() for name in ("rebase-merge", "rebase-apply", "sequencer")):
+        return "a rebase, cherry-pick or revert is unfinished"
+    # An agent that may not run git resolves a conflict by editing the file, which leaves it unmerged.
+    for record in git_records(folder, "ls-files", "--unmerged", "-z"):
+        file = folder / record.partition("\t")[2]
+        if file.is_file() and CONFLICT_MARKER.search(file.read_bytes()):
+            return "an unmerged file still has conflict markers"
+    return None
 
 
 def is_sparse(folder: Path) -> bool:
