@@ -713,3 +713,20 @@ def test_15_21_the_agent_has_to_finish_a_rebase_or_resolve_a_conflict(shop, oper
     shop.work(f"echo both > README; {ending}")
     assert "the work cannot be committed" in shop.read("prompt")
     assert shop.queue.task(task.task_id).result["changed_files"] == ["README", "cart"]
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
+    first = shop.task("touch cart local.env")
+    kept = Path(first.result["kept_worktree"])
+    git(kept, "switch", "-q", first.result["branch"])
+    (kept / "reviewed").touch()
+    shop.commit(kept)
+    assert follow_up(shop, first, check="test -e reviewed").state == "done"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_a_failure_names_the_branch_that_has_the_work(shop):
+    assert "on the branch feature, in" in shop.task("git switch -qc feature; touch cart", check="false").last_error

@@ -17,7 +17,7 @@ from typing import Any, Final
 from recovery import handlers
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
-from recovery.agents.coding.checks import Check, check_ready_to_commit, end_checks, failure_of
+from recovery.agents.coding.checks import Check, check_ready_to_commit, end_checks, explain_timeout, failure_of
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, History, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
@@ -163,15 +163,20 @@ class AgentHandler:
             with locked(repository):
                 return result | worktree.close(keeps_branch=keeps_branch or bool(result["changed_files"]))
         except Failed as error:
-            place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
+            branch = worktree.current_branch()
+            place = f"; its work is {f'on the branch {branch}, ' if branch else ''}in {worktree.folder}"
             error.args = (error.summary + place + str(error).removeprefix(error.summary),)
             raise
 
     def _result_in_folder(self, payload: Any, claim: Claim) -> dict[str, Any]:
         earlier = self._earlier_run(claim)
         with ExitStack() as stack:
-            with release_on_worker_fault(began=False):
-                stack.enter_context(reserved(self._folder, earlier))
+            try:
+                with release_on_worker_fault(began=False):
+                    stack.enter_context(reserved(self._folder, earlier))
+            except handlers.Stopped:
+                explain_timeout("while another task was working in the folder")
+                raise
             report, run = self._get_answer(payload, claim, self._folder, earlier)
             if self._check is not None:
                 self._check.run_in_folder(claim, run, self._folder)

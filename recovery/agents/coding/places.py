@@ -23,7 +23,7 @@ from recovery.agents.coding.git import common_folder, git, git_records, git_succ
 from recovery.agents.coding.uncommitted import repositories_without_commit, unpushed_submodules, unsaved_work
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
-from recovery.handlers import Failed
+from recovery.handlers import Failed, log
 from recovery.model.fields import as_title
 from recovery.model.labels import asked_text, label
 from recovery.model.messages import Claim
@@ -109,7 +109,8 @@ class Worktree:
         """
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
-            git(self.folder, "branch", "--force", self.branch)
+            if self.current_branch() != self.branch:
+                git(self.folder, "branch", "--force", self.branch)
         elif not is_untouched and not self._is_ancestor("HEAD", self.branch):
             raise Failed(
                 f"The branch {self.branch} and the kept worktree {self.folder} both have new commits. Merge the branch "
@@ -241,6 +242,12 @@ class Worktree:
         """Return the commit that is checked out."""
         return git(self.folder, "rev-parse", "HEAD")
 
+    def current_branch(self) -> str:
+        """Return the branch that is checked out, or "" if there is none. The agent may have left the task's branch."""
+        with suppress(Failed):
+            return git(self.folder, "branch", "--show-current")
+        return ""
+
     def fork_point(self) -> str:
         """Return the commit at which this worktree branched from the main checkout.
 
@@ -289,7 +296,7 @@ class Worktree:
         The worktree stays if it has unsaved work. The branch stays if it has new commits or `keeps_branch` is set.
         """
         commit = self.head()
-        branch = git(self.folder, "branch", "--show-current")
+        branch = self.current_branch()
         if branch != self.branch and self._move_branch_to(commit):
             branch = self.branch
         if not branch:  # The agent detached HEAD, so its commits need a branch to keep them.
@@ -321,7 +328,9 @@ class Worktree:
         with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
             tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
             if not self._is_ancestor(tip, commit):
-                git(self.folder, "branch", "--force", f"{self.branch}-{tip[:12]}", tip)
+                side_branch = f"{self.branch}-{tip[:12]}"
+                git(self.folder, "branch", "--force", side_branch, tip)
+                log(f"[git] Warning: The result lacks commits of the task's branch. They are now on {side_branch}.")
             git(self.folder, "branch", "--force", self.branch, commit)
             return True
         return False
