@@ -339,3 +339,25 @@ def test_workers_leave_the_seeded_random_generator_of_a_handler_alone(database_u
         Worker(shop, app).run(drain=True)
     expected = random.Random(42)
     assert numbers == [expected.random() for _ in range(3)]
+
+
+DYING_HOOK = """
+import os, recovery
+app = recovery.App()
+app.on_failure(lambda error, claim: os._exit(3))
+
+@app.handler("default")
+def charge(payload):
+    raise recovery.Permanent("stolen card")
+"""
+
+
+@pytest.mark.slow
+def test_4_28_a_permanent_failure_survives_a_death_in_its_hook(command, database_url):
+    (command.folder / "dying.py").write_text(DYING_HOOK)
+    with Queue.open(database_url, principal="shop") as queue:
+        task_id = queue.send("default", {}).task_id
+        command.run("work", "--app", "dying:app", "--drain")
+        task = queue.task(task_id)
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert task.reason.startswith("Permanent at dying.py")

@@ -88,8 +88,12 @@ class Failures:
             return True
         return claim.is_last_attempt or not update.retryable
 
+    def is_unreported(self, attempt: Attempt, ending: Ending) -> bool:
+        """Return whether an attempt has failed, but its hooks will be called only after its outcome is stored."""
+        return ending.kind in (Kind.FAILED, Kind.PERMANENT) and attempt not in self._was_final
+
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Schedule the `on_failure` hooks if storing an attempt's outcome revealed a new failure."""
+        """Schedule the `on_failure` hooks if the stored outcome is a failure that they have not been told about."""
         was_final = self._was_final.pop(attempt, None)
         error = self._in_doubt.pop(attempt, None)
         context = self._contexts.pop(attempt, None)

@@ -15,7 +15,7 @@ from recovery.worker import endings
 from recovery.worker.execution.attempt import Attempt, Ending, Interruption
 from recovery.worker.pool.processes import Note
 
-FREE, CLAIMED, BEGAN = range(3)
+FREE, CLAIMED, BEGAN, FAILED = range(4)
 CLAIM: Final = struct.Struct("=64s129p129p256p129pqId")
 """A claim's layout: task id, owner, queue, message id, function, fence, attempt, backoff seconds (-1 for default)."""
 INTERRUPTION: Final = struct.Struct("=9p200p")
@@ -66,9 +66,15 @@ class Ledger:
     def interrupt(self, attempt: Attempt, interruption: Interruption) -> None:
         """Record why the attempt's handler is being interrupted."""
         with self._lock:
-            if attempt.ledger_offset >= 0:  # Otherwise its record may belong to another attempt by now.
+            # Without an offset, its record may belong to another attempt by now.
+            if attempt.ledger_offset >= 0 and self._memory[attempt.ledger_offset] != FAILED:
                 texts = (interruption.kind.encode(), interruption.reason.encode())
                 INTERRUPTION.pack_into(self._memory, attempt.ledger_offset + 1 + CLAIM.size, *texts)
+
+    def fail(self, attempt: Attempt, error: str) -> None:
+        """Record a permanent failure, so that the task does not run again if the process dies in a failure hook."""
+        self.interrupt(attempt, Interruption("failed", error))
+        self._memory[attempt.ledger_offset] = FAILED
 
     def _record_cost(self, attempt: Attempt, usd: float) -> None:
         with self._lock:
@@ -92,6 +98,7 @@ class Record:
     backoff: Backoff | None
     interruption: Interruption | None
     cost_usd: float | None
+    is_final: bool
 
 
 def endings_after_death(ledger: bytes, cause: str) -> Iterator[tuple[Claim, Ending]]:
@@ -100,7 +107,9 @@ def endings_after_death(ledger: bytes, cause: str) -> Iterator[tuple[Claim, Endi
     is_alone = sum(record.began for record in records) == 1
     for record in records:
         claim = record.claim
-        if record.began and record.interruption is not None:
+        if record.is_final and record.interruption is not None:
+            ending = endings.failed(claim, record.interruption.reason, record.interruption.reason, retryable=False)
+        elif record.began and record.interruption is not None:
             ending = endings.of_interruption(claim, record.interruption, record.backoff)
         # `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
         elif not (record.began and cause):
@@ -132,4 +141,5 @@ def _read(ledger: bytes) -> Iterator[Record]:
         interruption = Interruption(*texts) if texts[0] else None
         backoff = None if delay < 0 else Backoff(delay)
         (usd,) = COST.unpack_from(ledger, offset + COST_OFFSET)
-        yield Record(claim, ledger[offset] == BEGAN, backoff, interruption, None if usd < 0 else usd)
+        state = ledger[offset]
+        yield Record(claim, state != CLAIMED, backoff, interruption, None if usd < 0 else usd, state == FAILED)
