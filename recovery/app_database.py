@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import cache, partial, partialmethod
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import sqlalchemy as sa
 
@@ -160,6 +160,13 @@ class AppDatabase:
                 if session.is_open():
                     return await greenlet_spawn(send)
         return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
+
+    async def raise_after_other_sends(self, error: Exception) -> NoReturn:
+        """Raise the error of a send, once the concurrent sends in the running task's session have ended."""
+        if (session := task_session.get()) is not None and session.is_async:
+            async with session.task_lock():
+                raise error
+        raise error
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
         """Run a queue operation, such as a send, in the running task function's transaction if possible.
@@ -317,7 +324,7 @@ class _SharedQueue:
         """
         session = task_session.get()
         # Another connection would not see the uncommitted task, and might block on the session's locks.
-        if session is not None and session.has_sent and session.is_open() and not session.is_async:
+        if session is not None and session.is_joined and session.is_open() and not session.is_async:
             return self._send(method, *args, **kwargs)
         return getattr(self._target(), method)(*args, **kwargs)
 

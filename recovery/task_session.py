@@ -107,6 +107,8 @@ class TaskSession:
         self.tables = queue.settings.tables
         self.transactions = database_runtime(queue).transactions
         self.thread_lock: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
+        self.is_joined = False
+        """True once the queue has been used in this session, with or without `on(session)`."""
         self.has_sent = False
         """True once a send has joined this session implicitly, that is, without `on(session)`."""
         self._saw_other_commit = False
@@ -170,6 +172,7 @@ class TaskSession:
             self._check_usable()
             if self.is_open():
                 if not self.is_async or is_in_greenlet():
+                    self.is_joined = True
                     self.has_sent = True
                     return call(queue.on(self._bind()))
                 # In an async function, only an awaited send can join the session.
@@ -218,6 +221,7 @@ class TaskSession:
         if getattr(session, "sync_session", session) not in self._guard.sessions():
             return queue.on(bind)
         self._check_usable()
+        self.is_joined = True
         return _LockedAsyncMethods(queue.on(bind), self._checked_turn) if is_async(bind) else queue.on(bind)
 
     @asynccontextmanager

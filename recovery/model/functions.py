@@ -16,6 +16,7 @@ from typing import (
     Final,
     Generic,
     Literal,
+    NoReturn,
     ParamSpec,
     Protocol,
     TypedDict,
@@ -78,6 +79,9 @@ class Sender(Protocol):
         """Send a message and return its `Ack`. With an async session or connection, return a coroutine instead."""
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
+
+    async def raise_after_other_sends(self, error: Exception) -> NoReturn:
+        """Raise the error of a send, once the concurrent sends in the running task's session have ended."""
 
     def carried_values(self) -> dict[str, str] | None:
         """Return the current values of the App's `carry=` context variables as strings, or None if none is set."""
@@ -447,7 +451,11 @@ class MessageMaker(Generic[P]):
     async def send_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
         """Do what `send` does, without blocking the event loop."""
         sender = _checked_sender(self._sender)
-        return await sender.send_async(self._message(args, kwargs), own_transaction=self._own_transaction)
+        try:
+            message = self._message(args, kwargs)
+        except (InvalidEnvelope, TypeError) as error:
+            await sender.raise_after_other_sends(error)
+        return await sender.send_async(message, own_transaction=self._own_transaction)
 
     def _message(self, args: Sequence[Any], kwargs: dict[str, Any]) -> Message:
         carried = None if self._sender is None else self._sender.carried_values()

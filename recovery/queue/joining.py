@@ -110,16 +110,25 @@ class SessionLock:
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
-        """Hold the lock during an `async with` block."""
+        """Hold the lock during an `async with` block.
+
+        An exception leaves the block only after the other waiting tasks have had their turn. `asyncio.gather` does not
+        stop them, so they would otherwise write after the caller's rollback.
+        """
         if self._owner is asyncio.current_task():
             yield
             return
-        async with self._lock:
-            self._owner = asyncio.current_task()
-            try:
-                yield
-            finally:
-                self._owner = None
+        try:
+            async with self._lock:
+                self._owner = asyncio.current_task()
+                try:
+                    yield
+                finally:
+                    self._owner = None
+        except Exception:
+            await asyncio.sleep(0)  # The other tasks may not have started yet.
+            async with self._lock:
+                raise
 
 
 _locks: WeakValueDictionary[int, SessionLock] = WeakValueDictionary()

@@ -10,6 +10,7 @@ from recovery import (
     App,
     Busy,
     Misconfigured,
+    PayloadCollision,
     Queue,
     ReadOnly,
     SchemaMismatch,
@@ -146,6 +147,13 @@ def test_10_1_gathered_sends_on_one_session_take_turns(database_url, queue, driv
         for _ in range(2):
             async with sessions.begin() as session:
                 await asyncio.gather(*(mail.on(session).send(order) for order in range(3)))
+        async with sessions() as session:
+            with pytest.raises(PayloadCollision):
+                await asyncio.gather(
+                    *(mail.using(message_id=name).on(session).send(n) for n, name in enumerate("aabc"))
+                )
+            await session.rollback()
+            assert len(asyncio.all_tasks()) == 1
         await engine.dispose()
 
     asyncio.run(main())

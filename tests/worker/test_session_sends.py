@@ -369,13 +369,14 @@ def test_4_33_gathered_sends_take_turns(shop):
 
 
 @plain
-def test_4_33_a_cancel_after_a_send_joins_too(shop):
+@pytest.mark.parametrize("is_explicit", [False, True])
+def test_4_33_a_cancel_after_a_send_joins_too(shop, is_explicit):
     mail = mail_of(shop.app).using(key="ada")
     old = shop.queue.send(mail.message("old"))
 
     @shop.task()
     def move(session):
-        shop.app.get_queue().send(mail.message("new"))
+        (mail.on(session) if is_explicit else mail).send("new")
         return shop.app.get_queue().cancel(old.task_id)
 
     assert run(shop, move.message())[0].result is True
@@ -478,3 +479,17 @@ def test_4_26_the_session_of_a_failed_attempt_begins_no_transaction(shop):
     run(shop, shop.task(name="confirm")(lambda session: sessions.append(session) or 1 / 0).message())
     with pytest.raises(sa.exc.InvalidRequestError):
         sessions[0].add(Point(order_id=7))
+
+
+@coroutines
+def test_4_33_a_rollback_after_a_failed_gather_undoes_all_its_sends(shop):
+    mail = mail_of(shop.app)
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        with suppress(InvalidEnvelope):
+            await asyncio.gather(*map(mail.send_async, [object(), "a", "b", "c"]))
+        await session.rollback()
+
+    assert run(shop, confirm.message())[0].state == "done"
+    assert mails(shop.queue) == []
