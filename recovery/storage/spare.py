@@ -15,7 +15,8 @@ import sqlalchemy as sa
 from recovery.storage.backends import backend_of
 from recovery.storage.forks import abandon, call_after_fork, has_unnoticed_fork, notice_fork
 
-OVERLAP_SECONDS: Final = 1.0
+OVERLAP_SECONDS: Final = 5.0
+"""How long an overlap is remembered. It spans several polls, which often overlap behind a connection pooler."""
 OVERLAPS_MAX: Final = 4
 """The number of consecutive overlapping transactions after which extra connections stay open.
 
