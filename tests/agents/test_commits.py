@@ -134,7 +134,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
     assert git(kept, "status", "--porcelain") == ""
     assert "Litter" not in git(shop.folder, "log", "--all")
     assert len(git(shop.folder, "worktree", "list").splitlines()) == 2
-    assert not list(shop.home.glob("data/recovery/worktrees/checkout-*"))
+    assert not list(shop.home.glob("data/recovery/worktrees/c-*"))
 
 
 @on_sqlite
@@ -730,3 +730,11 @@ def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
 @pytest.mark.slow
 def test_15_18_a_failure_names_the_branch_that_has_the_work(shop):
     assert "on the branch feature, in" in shop.task("git switch -qc feature; touch cart", check="false").last_error
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_the_checkout_has_a_short_path_and_its_own_turborepo_cache(shop):
+    check = """test $(pwd | wc -c) -le $(wc -c < ~/place)
+        test "$(dirname "$TURBO_CACHE_DIR")" = "$(dirname "$PWD")" """
+    assert shop.task("", check=check).state == "done"

@@ -17,6 +17,7 @@ from recovery.agents.coding.git import common_folder, git, gitlinks, is_sparse, 
 from recovery.agents.coding.places import CHECKOUT_PREFIX, WORKTREES, locked
 from recovery.agents.coding.uncommitted import files_for_check, repositories_without_commit
 from recovery.handlers import Failed
+from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.display import one_line
 from recovery.storage.disk import remove_folder
 from recovery.storage.log import warn_once
@@ -174,7 +175,8 @@ def _clone(source: Path, target: Path, commit: str) -> None:
 
 
 def _prefix(agent_run: Path) -> str:
-    return f"{CHECKOUT_PREFIX}{agent_run.name}-"
+    # The checkout's path is no longer than the worktree's, because the path of a Unix socket in it has a low limit.
+    return CHECKOUT_PREFIX + content_hash(agent_run.name)[:6]
 
 
 def remove_checkouts(agent_run: Path) -> None:

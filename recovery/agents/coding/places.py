@@ -36,7 +36,7 @@ SUBJECT_CHARACTERS_MAX: Final = 72
 BRANCH_WORDS_BYTES_MAX: Final = 40
 LISTED_FILES_MAX: Final = 100
 WORKTREES: Final = "worktrees"
-CHECKOUT_PREFIX: Final = "checkout-"
+CHECKOUT_PREFIX: Final = "c-"
 """The name prefix of the temporary checkout folders for checks, which are created in the `WORKTREES` folder."""
 NO_CHANGES: Final = "no changes"
 
