@@ -36,6 +36,10 @@ SessionFactory = Callable[[], Any]
 _TABLE_SETTINGS: Final = ("table_prefix", "schema")
 _DATABASE_SETTINGS: Final = (*_TABLE_SETTINGS, "clock")
 """The settings that an App does not override when it sends through a worker's or a test's queue."""
+OTHER_SENDER: Final = (
+    "The App's principal is {app!r}, but it sends as {token!r}, the name of its token. Message ids and events belong "
+    "to their sender, so a retry on another machine can repeat a send. Create each machine's token as {app!r}."
+)
 NO_SENDER: Final = 'The message has no sender. Give the App a name: recovery.App(principal="shop")'
 WITHOUT_CONTEXT: Final = (
     "A thread has sent a message while {name!r} was running. If that function started the thread, the message is "
@@ -147,6 +151,8 @@ class AppDatabase:
 
         Inside a task function with `session=True`, the message is stored in the function's transaction where possible.
         """
+        if self._must_contact_service():
+            await call_in(self._threads, self._own_queue)
         queue = self._sending_queue()
         session = None if own_transaction else self._session_to_join(queue)
         send = partial(queue.send, message)
@@ -193,6 +199,8 @@ class AppDatabase:
 
     def _current_queue(self) -> Queue:
         queue = self.borrowed_queue() or self._own_queue()
+        if queue.runtime.is_service and self.settings.get("principal") not in (None, queue.settings.principal):
+            warn_once(OTHER_SENDER.format(app=self.settings["principal"], token=queue.settings.principal))
         queue_of_worker, _ = worker_queue.get() or (None, None)
         if queue_of_worker is not None and not queue.runtime.is_service and queue.settings.principal is None:
             queue = _plain_copy(queue)
@@ -247,6 +255,12 @@ class AppDatabase:
             warn_once(OUT_OF_REACH.format(name=session.name))
             return False
         return True
+
+    def _must_contact_service(self) -> bool:
+        """Return whether the next send has to open a queue on an HTTP service. Unlike on a database, that blocks."""
+        if self._by_url or (self.url is None and self._session() is not None) or self.borrowed_queue() is not None:
+            return False
+        return is_service(self.url or url_or_default(None))
 
     def _own_queue(self) -> Queue:
         """Return the App's own queue, opening it on first use."""

@@ -137,6 +137,13 @@ class Client:
                 self._token = read_token(self.url)
                 if self._token != token:
                     response = self._send(method, path, data, timeout)
+            if data is not None and _is_refusal_by_proxy(response) and self._accepts_other_bodies():
+                response = self._send(method, path, data, timeout)  # The proxy may just have recovered from an outage.
+                if _is_refusal_by_proxy(response):
+                    raise errors.InvalidEnvelope(
+                        f"A proxy rejected the content of the request (HTTP status {response.status}). Check the rules "
+                        "of its firewall."
+                    )
         except HTTPError as error:
             raise self._connection_error(method, error) from error
         if response.status >= 300:
@@ -145,6 +152,10 @@ class Client:
             return None if response.status == 204 else json.loads(response.data)
         except ValueError:
             raise self._lost_response_error(method) from None
+
+    def _accepts_other_bodies(self) -> bool:
+        """Return whether a POST that changes nothing gets through to the service."""
+        return self._send("POST", "/exchanges", b"{}", ANSWER_SECONDS).status == 200
 
     def _send(self, method: str, path: str, data: bytes | None, timeout: float) -> urllib3.BaseHTTPResponse:
         request = (method, f"/v1{path}", data, HEADERS | {"Authorization": f"Bearer {self._token}"}, timeout)
@@ -203,7 +214,7 @@ class Client:
             return self._lost_response_error(method)
         # A known size limit shows that the service responded at this URL earlier.
         if response.status in (408, 429) or self.bytes_max:
-            return self._unreachable_error()
+            return self._unreachable_error(f"HTTP status {response.status}")
         if response.status == 407:
             return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
         if location := response.headers.get("Location"):
@@ -211,6 +222,11 @@ class Client:
         return errors.Misconfigured(
             f"No recovery service was found at {self._connections.name} (HTTP status {response.status}). Check the URL."
         )
+
+
+def _is_refusal_by_proxy(response: urllib3.BaseHTTPResponse) -> bool:
+    """Return whether a response may come from a web application firewall. The service's own errors have a detail."""
+    return response.status in (400, 403, 406) and b'"detail"' not in response.data
 
 
 def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.RecoveryError:

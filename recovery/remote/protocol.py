@@ -39,6 +39,8 @@ INCIDENTS: Final = 6
 """The first protocol version with tracebacks, worker slots, the overview, the workload, counts and error filters."""
 UNPAUSES: Final = 7
 """The first protocol version in which a paused worker is notified when its queue is unpaused."""
+KEY_WAITS: Final = 7
+"""The first protocol version in which a worker can wait for the lock of a task's key."""
 CAUSES: Final = 7
 """The first protocol version in which a worker can report the cause of a failure."""
 ARGUMENT_FILTER: Final = 7

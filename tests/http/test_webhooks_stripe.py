@@ -97,3 +97,9 @@ def test_the_command_needs_the_secret_and_does_not_print_it(command):
     assert refusal.code == 2
     assert "--secret-file" in refusal.err
     assert command.run(*create, "--secret-file", "-", stdin="whsec_s3cr3t\n").out == "Path:    /hooks/shop\n"
+
+
+def test_14_18_a_field_can_name_an_item_of_a_list(api, queue):
+    body = PAID | {"lines": [{"price": "pro", "note": "a"}, {"price": "free"}]}
+    _, answer = post(api, stripe(queue, fields=["lines.0.price"]), body)
+    assert queue.task(answer["task"]).payload["body"] == {"lines": [{"price": "pro"}, {}]}

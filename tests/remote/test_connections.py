@@ -1,5 +1,6 @@
 """What stands between a client and the service: kept connections, forks, proxies and health checks."""
 
+import asyncio
 import base64
 import socket
 import subprocess
@@ -9,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 from starlette.responses import JSONResponse, Response
 
-from recovery import CommitUnknown, Misconfigured, Queue, Unavailable
+from recovery import App, CommitUnknown, Misconfigured, Queue, Unavailable
 from recovery.storage.database import url_of
 from recovery.worker import Worker
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
@@ -162,3 +163,30 @@ def test_a_token_is_replaced_while_its_worker_works(api, queue, token, tmp_path,
             Worker(remote, replace_token).run(once=True)
     task = queue.task(task_id)
     assert (task.state, task.attempts, task.result) == ("done", 1, False)
+
+
+@pytest.mark.slow
+def test_a_result_that_a_firewall_rejects_fails_only_its_own_task(gateway):
+    def firewall(scope):
+        return Response("Forbidden", 403) if int(dict(scope["headers"]).get(b"content-length", 0)) > 8_000 else None
+
+    with Queue.open(gateway.url) as remote:
+        large = remote.send("code", {"size": 9_000}).task_id
+        small = remote.send("code", {"size": 1}).task_id
+        gateway.answer = firewall
+        Worker(remote, lambda payload: "x" * payload["size"], queues=["code"]).run(drain=True)
+        assert "HTTP status 403" in remote.task(large).reason
+        assert remote.task(small).state == "done"
+
+
+@pytest.mark.slow
+def test_an_app_opens_a_service_outside_the_event_loop_and_warns_of_another_name(gateway, caplog):
+    mail = App(url=gateway.url, principal="not-the-token").task(lambda: None, name="mail", queue="code")
+
+    async def send():
+        loop = asyncio.get_running_loop()
+        gateway.answer = lambda _: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(10)
+        await mail.send_async()
+
+    asyncio.run(send())
+    assert "The App's principal is 'not-the-token'" in caplog.text

@@ -177,15 +177,16 @@ def exchange(
     costs: Annotated[Sequence[RunCost], COSTS] = (),
     paused: Annotated[Sequence[str], PAUSED] = (),
     resumed: Annotated[Sequence[str], RESUMED] = (),
+    waits_for_keys: Annotated[bool, FLAG.described("true: wait for the lock of a key that a sender holds.")] = False,
 ) -> Response:
     """Renew claims, end attempts and claim tasks, in one transaction."""
     if len({update.claim.task_id for update in updates}) < len(updates):
         raise Problem(422, "updates must name each task only once.", "updates")
     checked_int(sum(demand.limit for demand in demands), "limit", 0, BATCH_MAX)
     owner = owner_prefix(context.access) + worker
-    exchanged = context.queue.runtime.exchange(
-        Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused, resumed=resumed)
-    )
+    request = Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused, resumed=resumed)
+    request.waits_for_keys = waits_for_keys
+    exchanged = context.queue.runtime.exchange(request)
     for updated in exchanged.updated:
         if updated.state == LOST:  # Hide the real reason: it reveals the task's state, and a claim can be guessed.
             updated.reason = "the task has ended, or another worker may have it"

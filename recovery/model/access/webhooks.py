@@ -161,12 +161,12 @@ def takes_event(webhook: Webhook, name: str | None) -> bool:
 def only_fields(value: Any, paths: Sequence[str]) -> Any:
     """Filter a JSON value down to the fields that the dotted `paths` select. Without paths, return the whole value.
 
-    If a path reaches a list, the rest of the path applies to each item.
+    If a path reaches a list, the rest of the path applies to each item, unless it begins with the index of one.
     """
     if not paths or "" in paths:
         return value
     if isinstance(value, list):
-        return [only_fields(item, paths) for item in value]
+        return [only_fields(item, [*paths, *_below_index(paths, index)]) for index, item in enumerate(value)]
     if not isinstance(value, dict):
         return None
     below: dict[str, list[str]] = {}
@@ -174,6 +174,11 @@ def only_fields(value: Any, paths: Sequence[str]) -> Any:
         name, _, rest = path.partition(".")
         below.setdefault(name, []).append(rest)
     return {name: only_fields(value[name], rests) for name, rests in below.items() if name in value}
+
+
+def _below_index(paths: Sequence[str], index: int) -> list[str]:
+    """Return the rest of each path that begins with a list index, such as `price` for `0.price`."""
+    return [rest for name, _, rest in (path.partition(".") for path in paths) if name == str(index)]
 
 
 def payload_of(webhook: Webhook, event: Event) -> dict[str, Any]:
