@@ -1,4 +1,4 @@
-"""Adds the current task's details to log records, and formats log records as JSON lines (clause 4.29)."""
+"""Adds the current task's details to log records, and formats log records as JSON lines (contract clause 4.29)."""
 
 from __future__ import annotations
 

@@ -21,9 +21,9 @@ RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """Counts the calls that never reported an outcome, for example because the process was killed.
+    """Counts what became of queue operations whose outcome a test never saw, such as a send cut short by a crash.
 
-    `done` is the number that took effect anyway, and `not_done` is the number that did not.
+    According to the database, `done` of them took effect and `not_done` did not.
     """
 
     done: int
@@ -34,7 +34,10 @@ class Resolved:
 class Verdict:
     """The result of checking a test run against the queue's guarantees.
 
-    It contains the violations, counts of the operations with unknown outcomes, the skipped checks, and the input data.
+    - `violations`: the rules that were broken.
+    - `resolved`: of the queue operations whose outcome the test never saw, how many took effect and how many did not.
+    - `not_run`: the checks that were skipped.
+    - `evidence`: the recorded operations and table rows that were checked.
     """
 
     violations: tuple[Violation, ...]

@@ -100,7 +100,7 @@ class Evidence:
     def effect_counts(self) -> Counter[str]:
         """How many times the receiving application processed each reply, by reply id.
 
-        The counts come from the application's own table if the test names one, and otherwise from the receipts table.
+        This counts the rows of the table passed as `check(own_effects=...)`, or by default of the `receipts` table.
         """
         effects = self.receiver.own_effects
         return Counter(self.receipt_by_id.keys() if effects is None else effects)
@@ -119,10 +119,9 @@ class Evidence:
         return dict(sorted(claims.items()))
 
     def was_put_off_again(self, key: ClaimKey) -> bool:
-        """Return whether a claim was deliberately left out of the journal.
+        """Whether a claim is missing from the journal only because the task's function was paused.
 
-        While a task function is paused, workers claim and release its tasks over and over. The journal keeps only the
-        last of these claims.
+        During a pause, workers claim a task and put it back over and over. The journal keeps only the last such claim.
         """
         later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
@@ -144,7 +143,10 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The claims that `queue.resume()` created, or may have created if its response was lost."""
+        """The claims that workers may have obtained by taking their own tasks back with `queue.resume()`.
+
+        This includes calls whose response was lost.
+        """
         keys = set()
         for call in self.named("resume"):
             # Include calls that raised Fenced. A call whose response was lost is retried, and the retry can fail
@@ -159,7 +161,7 @@ class Evidence:
 
     @cached_property
     def lease_ends(self) -> dict[ClaimKey, float]:
-        """The latest recorded lease expiry of each claim."""
+        """When each claim's lease was due to expire, counting the renewals that the test recorded."""
         # Leave out the claims that handlers recorded, because workers renew and release them without recording it.
         ends = {grant.key: grant.lease_until for grant in self.grants if grant.operation.name != "handle"}
         for call in self.answered("renew", "renew_reply"):
@@ -168,7 +170,7 @@ class Evidence:
 
     @cached_property
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
-        """Maps `(task_id, change)` to the recorded calls that could have caused that change.
+        """The recorded queue operations that could explain each change to a task, keyed by `(task_id, change)`.
 
         `change` is "received" (the task was created), "done" or "cancelled".
         """
@@ -192,10 +194,10 @@ class Evidence:
         return task_ids
 
     def _cancelled_by(self, call: Operation) -> list[str]:
-        """Return the ids of the tasks that a `send(if_open=...)` call may have cancelled.
+        """Return the ids of the tasks that a recorded `send(if_open=...)` may have cancelled.
 
-        With "skip" or "unique", the call can cancel only its own new task. Otherwise it cancels the tasks that it
-        replaces.
+        `if_open` settles a clash with an open task that has the same key. "skip" and "unique" cancel the new task,
+        whereas "replace" and "debounce" cancel older ones.
         """
 
         def sender_queue_and_key(task_id: str) -> tuple[object, ...]:
@@ -273,7 +275,7 @@ def task_of(call: Operation) -> str:
 
 
 def canonical(value: Any) -> str:
-    """Serialize a value as canonical JSON (clause 2.9)."""
+    """Serialize a value as canonical JSON (contract clause 2.9)."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
 

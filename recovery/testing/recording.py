@@ -47,9 +47,9 @@ class Recorded:
 
     @contextmanager
     def _operations(self, name: str, items: Sequence[Mapping[str, Any]]) -> Iterator[list[Pending]]:
-        """Record each item of a batch as a separate operation, and yield the operations.
+        """Record a batch call such as `receive_all()` in the history file, as one operation per item.
 
-        If the `with` block raises an error, it is recorded for all of them.
+        Yield the operations, for the caller to mark as successful. An exception is recorded for all of them.
         """
         operations = [self.history.invoke(name, **asked) for asked in items]
         try:
@@ -67,9 +67,9 @@ class Recorded:
 
 
 class RecordedQueue(Recorded):
-    """Wraps a `Queue`, and records calls to the methods that change data.
+    """Wraps a `Queue` in a test. Each call that changes data is recorded in a history file.
 
-    Unlike the methods of `Queue`, `claim` and `claim_reply` return lists.
+    Its `claim` and `claim_reply` methods can claim a batch, so they always return lists.
     """
 
     def __init__(self, queue: Queue, history: History) -> None:
@@ -138,9 +138,10 @@ class RecordedQueue(Recorded):
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
     def inspect(self) -> None:
-        """Record any task that is in the wrong state now, such as one still suspended after its children have ended.
+        """Look for tasks that are in the wrong state right now, and record them in the history file.
 
-        Call this during the test, because periodic maintenance repairs such tasks before the final check.
+        An example is a task still suspended after its children have ended. Call this during the test, because periodic
+        maintenance would hide such a bug by the end.
         """
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)

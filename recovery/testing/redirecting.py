@@ -155,7 +155,7 @@ class _SharedConnection:
         self._own_transaction: sa.RootTransaction | None = None
 
     def beginning_before_writes(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes SQLite begin a real transaction before the first write or savepoint."""
+        """Return a context manager that makes SQLite send BEGIN before any write, so that the test can roll it back."""
         # Python's sqlite3 sends no BEGIN before a SAVEPOINT. A session's commit would then be permanent, and the test
         # could not roll it back.
         return self._backend.beginning_before_writes(self._connection)

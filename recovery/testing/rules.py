@@ -125,10 +125,7 @@ def fences_increase(run: Evidence) -> Findings:
 
 
 def leases_never_overlap(run: Evidence) -> Findings:
-    """Check that no two leases on the same task or reply overlap [3.2, 4.3].
-
-    A lease ends early if its worker gives up the claim or calls `queue.resume()`.
-    """
+    """Check that no task or reply was claimed while an earlier lease on it was still valid [3.2, 4.3]."""
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
     for before, after in _successive_claims(run):
@@ -206,7 +203,7 @@ def answered_is_recorded(run: Evidence) -> Findings:
 
 
 def moves_are_asked_for(run: Evidence) -> Findings:
-    """Check that tasks were created, finished or cancelled only by recorded calls."""
+    """Check that no task was created, finished or cancelled unless a test process asked for it."""
     for task_id, task in run.task_by_id.items():
         # For tasks that have a root task, only results are checked.
         is_in_chain = run.message_by_id.get(task_id, {}).get("root") is not None
@@ -218,7 +215,7 @@ def moves_are_asked_for(run: Evidence) -> Findings:
 
 
 def refused_changed_nothing(run: Evidence) -> Findings:
-    """Check that refused operations left no change in the database."""
+    """Check that an operation that the queue rejected with an error changed nothing in the database."""
     for (task_id, change), calls in run.requests.items():
         # A call can be cancelled through its caller, and a retry through the id of an earlier task.
         is_indirect = change == "cancelled" and run.message_by_id.get(task_id, {}).get("root") is not None
@@ -229,9 +226,9 @@ def refused_changed_nothing(run: Evidence) -> Findings:
 
 
 def unknown_is_one_of_two(run: Evidence) -> Findings:
-    """Check that workers knew about all the claims stored under their names.
+    """Check that every claim in the database reached the worker that asked for it.
 
-    A worker may miss a claim only if its call had an unknown outcome, as after a lost connection.
+    A claim is excused if the response may have been lost, for example through a broken connection.
     """
     allowed = {call.asked["owner"]: 0 for call in run.named(*CLAIMING, "dispatch_once")}
     for call in (*run.named(*CLAIMING, events=(UNKNOWN,)), *run.named("dispatch_once")):
@@ -243,7 +240,7 @@ def unknown_is_one_of_two(run: Evidence) -> Findings:
 
 
 def no_other_error(run: Evidence) -> Findings:
-    """Check that no call raised an unexpected error. The contract lists the expected ones [10.1]."""
+    """Check that the recorded queue operations raised only errors that the contract allows [10.1]."""
     for call in run.operations:
         too_late = ("WrongState",) if call.name in ("answer", "retry") else ()
         if call.answered.get("error") not in (None, *EXPECTED_ERRORS, *too_late) and not call.answered.get("closed"):

@@ -17,7 +17,10 @@ Row: TypeAlias = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A database URL and the prefix of its tables. The prefix can begin with a schema, as in `jobs.`."""
+    """Tells `check` where to find tables: a database URL and a table name prefix.
+
+    The prefix can begin with a schema, as in `jobs.`.
+    """
 
     url: str
     prefix: str = ""
@@ -51,7 +54,7 @@ class ReceiverRows:
 
 
 def read_queue(place: Place) -> QueueRows:
-    """Read the tables of a queue."""
+    """Read a snapshot of all messages, tasks, replies, journal entries and workflow steps in a database."""
     with _snapshot(place.url) as connection:
         inbox, tasks, outbox, journal, steps = (
             _rows(connection, place.prefix + name) for name in ("inbox", "tasks", "outbox", "journal", "task_steps")
@@ -70,7 +73,10 @@ def read_open_tasks(connection: sa.Connection, prefix: str) -> list[Row]:
 
 
 def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:
-    """Read a receiver's receipts and, optionally, the `reply_id` column of one of the application's own tables."""
+    """Read which replies were accepted, from the database of the application that received them.
+
+    `own_effects` optionally names a table in which the application stores the `reply_id` of each reply it processes.
+    """
     with _snapshot(place.url) as connection:
         effects = None if own_effects is None else [row["reply_id"] for row in _rows(connection, own_effects)]
         return ReceiverRows(_rows(connection, f"{place.prefix}receipts"), effects)

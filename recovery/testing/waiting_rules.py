@@ -31,7 +31,7 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 
 def waits_for_something(run: Evidence) -> Findings:
-    """Check that tasks were suspended or blocked exactly when they had another task to wait for."""
+    """Check that no task was left waiting for nothing, and that every task that had to wait for another did so."""
     yield from stranded(run.queue.tasks)
     # Also check snapshots from during the run, because the sweep repairs a lost wake-up before the final tables are
     # read.

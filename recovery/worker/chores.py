@@ -31,7 +31,7 @@ MARGIN_SECONDS: Final = 0.01
 
 
 class _Stopped(Exception):
-    """Ends a long deletion when the worker or service shuts down."""
+    """Raised to abort the deletion of old tasks when the worker or the HTTP service shuts down."""
 
 
 class Chores:
@@ -55,7 +55,7 @@ class Chores:
         self._sweep_at = c_double(self._now() + SWEEP_SECONDS)
 
     def share_timer(self, sweep_at: c_double) -> None:
-        """Keep the time of the next sweep in shared memory, so that restarting the process does not delay it."""
+        """Keep the time of the next maintenance run in shared memory, so that a process restart does not delay it."""
         sweep_at.value = min(sweep_at.value, self._sweep_at.value)
         self._sweep_at = sweep_at
 
@@ -122,7 +122,10 @@ class Chores:
                 self.purge(sleep)
 
     def _sleep_and_fire(self, has_ended: threading.Event, seconds: float) -> None:
-        """Rest between two batches of deletions, but send scheduled tasks on time. Raises `_Stopped` at shutdown."""
+        """Sleep between batches while deleting old tasks, waking up to send any scheduled task on time.
+
+        Raises `_Stopped` at shutdown.
+        """
         until = self._now() + seconds
         while not has_ended.wait(min(self._fire_at + MARGIN_SECONDS, until) - self._now()):
             self.fire_if_due()
@@ -145,7 +148,10 @@ class Chores:
 
     @untraced()
     def delete_early(self, seconds_max: float = PURGE_SECONDS_MAX, sleep: Sleep = time.sleep) -> None:
-        """Spend up to `seconds_max` deleting ended tasks that are past their own retention period (`keep`)."""
+        """Delete ended tasks whose `keep` option lets them go before the usual retention period is over.
+
+        Stop after `seconds_max`.
+        """
         if self._queue.runtime.is_service:
             return
         until = time.monotonic() + seconds_max

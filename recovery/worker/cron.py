@@ -1,4 +1,4 @@
-"""Stores and maintains the schedules that task functions declare with `cron=` (clause 13.9)."""
+"""Stores and maintains the schedules that task functions declare with `cron=` (contract clause 13.9)."""
 
 from __future__ import annotations
 

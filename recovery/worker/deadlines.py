@@ -1,4 +1,4 @@
-"""Startup checks for the expiry and retention options of task functions (clauses 4.19 and 8.22)."""
+"""Startup checks for the expiry and retention options of task functions (contract clauses 4.19 and 8.22)."""
 
 from __future__ import annotations
 

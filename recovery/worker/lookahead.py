@@ -1,7 +1,7 @@
-"""Stops a dry run of a workflow handler before it reaches the code after its last step.
+"""Stops a dry run of a workflow after its last step, because the code that follows may have side effects.
 
-Code between steps is safe, because it already runs in every replay. Code after the last step may have side effects.
-This module inspects the handler's bytecode to find out whether another step can still be reached.
+Code between steps is safe to run, since every replay repeats it anyway. The last step is recognized by inspecting the
+handler's bytecode.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ class _Code:
 
 @contextmanager
 def stopping_after_steps(package: str, stop: Callable[[], object]) -> Iterator[None]:
-    """Call `stop` when a workflow handler has no steps left and is about to call a function.
+    """Keep a workflow's dry run from causing side effects after its last step.
 
-    This keeps a dry run from causing side effects. It applies only to this thread, during the `with` block.
+    Once no steps remain, `stop` is called before the handler's next function call. Only this thread is watched.
     """
 
     # `package` is the handler's top-level package. Its modules count as user code.
@@ -88,7 +88,7 @@ _is_users_file: Final = cache(handlers.is_users_file)
 
 
 def _can_use_task(frame: FrameType) -> bool:
-    """Whether a stack frame can still reach code that uses the handler's `task` argument."""
+    """Whether a running function may still take a workflow step, because its remaining code uses `task`."""
     code = _disassemble(frame.f_code)
     uses = _uses(frame.f_code, _names_of_task(frame))
     indexes = code.successors(code.index_of(frame)) if uses else []
@@ -103,7 +103,7 @@ def _can_use_task(frame: FrameType) -> bool:
 
 
 def _names_of_task(frame: FrameType) -> frozenset[tuple[str, str | None]]:
-    """Return the names under which a stack frame can reach the handler's `task` argument.
+    """Return the local variables and attributes through which a running function can use the handler's `task`.
 
     For example, `task` is returned as `("task", None)`, and `self.task` as `("self", "task")`.
     """
@@ -131,7 +131,7 @@ def _is_task(value: object, levels: int = 3) -> bool:
 
 
 def _attributes(value: object) -> dict[str, object]:
-    """Return a copy of an object's `__dict__` without calling its `__getattribute__` or `__getattr__`."""
+    """Return a copy of an object's `__dict__`, bypassing custom attribute lookups that could have side effects."""
     try:
         return dict(object.__getattribute__(value, "__dict__"))
     except (AttributeError, TypeError):

@@ -90,10 +90,7 @@ class Lifecycle:
             self.after_gap(self.now() - since)
 
     def after_gap(self, seconds: float) -> None:
-        """React to a period in which the computer was suspended or the database was unreachable.
-
-        The default implementation does nothing.
-        """
+        """A hook that lets a subclass recover after a database outage or a system sleep of the given length."""
 
     def exit_at_second_signal(self, number: int) -> None:
         """Exit the process immediately if a stop signal, such as a second Ctrl-C, arrives during a graceful stop.

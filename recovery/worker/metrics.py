@@ -141,9 +141,10 @@ def serve(
 
 
 def check(address: str) -> None:
-    """Raise Misconfigured if metrics cannot be served on this address. A port that is already in use is accepted.
+    """Test the metrics address by starting a server on it, which runs until this process exits.
 
-    The check starts a real server, which occupies the port until this process exits.
+    Raises Misconfigured if the address is unusable. A port that is in use is not an error, because a worker waits for
+    it to become free.
     """
     _serve_if_port_is_free(address, _new_registry(), seconds=0)
 

@@ -79,7 +79,7 @@ class _DryReplay(Replay):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Watch a handler's dry run in this thread, and stop it when its remaining code contains no workflow steps."""
+        """Stop a workflow's dry run after its last step, because the code that follows may have side effects."""
         package = str(getattr(self._attempt.callee.handler, "__module__", "")).partition(".")[0]
         try:
             with stopping_after_steps(package, self._stop):

@@ -92,8 +92,8 @@ class Step:
 class Replay:
     """Executes the workflow steps for one run of a handler.
 
-    A step that has to wait raises `Suspended`. So do all later steps, in case the handler catches the exception. If the
-    worker interrupts the handler, steps raise `Stopped`.
+    A step that has to wait raises `Suspended` to exit the handler. If the handler catches that, every later step raises
+    it again. Steps raise `Stopped` if the worker has interrupted the handler.
     """
 
     def __init__(
@@ -127,9 +127,10 @@ class Replay:
         """The error that fails the attempt if the handler returns while a step is still in progress."""
 
     def take(self, step: Step) -> list[StepItem]:
-        """Return the stored results of a workflow step, blocking until they are loaded.
+        """Take a workflow step for a synchronous handler, and return its stored results.
 
-        Most steps have one result. `task.call_all()` has one per child task, and a new `task.once()` has none.
+        The list usually has one item, or one per child task for `task.call_all()`. An empty list means that the caller
+        must now run the function of a `task.once()` step.
         """
         with self.guarded():
             for future in self.look_up(step):
@@ -137,9 +138,9 @@ class Replay:
         return step.items
 
     def look_up(self, step: Step) -> Waits:
-        """Find a workflow step among the task's stored steps, and load its results into `step.items`.
+        """Load a workflow step's stored results into `step.items`, or start the step if it is new.
 
-        Raises Suspended if the step is new and has to wait. Call this method inside `with replay.guarded():`.
+        Raises Suspended if the step has to wait. Call this method inside `with replay.guarded():`.
         """
         yield from self._load()
         assert self._stored is not None
@@ -154,7 +155,10 @@ class Replay:
             yield from self._load_large_values(step.items)
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
-        """Start a new workflow step. Raises Suspended, except for a `task.once()` step whose function must now run."""
+        """Start a workflow step that this task has not taken before.
+
+        For `task.once()`, return so that the caller can run the function. Steps that have to wait raise Suspended.
+        """
         wanted = step.wanted
         number = stored.next_number
         if wanted.name is not None:
@@ -260,10 +264,9 @@ class Replay:
                 self._stored.reach_end()
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
-        """Return the annotations to store about this attempt's workflow steps.
+        """Return the labels to store on the workflow's steps, such as "cleanup" for a refund in an `except` block.
 
-        For example, a refund in an `except` block is marked as a cleanup. `recovery retry` uses such marks to decide
-        which steps to repeat.
+        `recovery retry` uses them to decide which steps to repeat.
         """
         notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
@@ -313,7 +316,7 @@ class Replay:
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Fail the attempt with `error`. The handler sees only a `Suspended` exception, so it cannot catch `error`."""
+        """Fail the attempt with `error`, and exit the handler by raising `Suspended` in its place."""
         if self.error is None and self.waits_for is None:
             self.error = error
         # The handler must not see the error itself, or it could branch on something that a replay cannot reproduce.
@@ -321,9 +324,9 @@ class Replay:
 
     @contextmanager
     def guarded(self, *, is_users_code: bool = False) -> Iterator[None]:
-        """Wrap a workflow step, so that any error in it fails the attempt and reaches the handler only as `Suspended`.
+        """Wrap a workflow step, so that an error in it fails the attempt and cannot be caught by the handler.
 
-        If an earlier step failed or is waiting, raise `Suspended` without running the `with` block.
+        The handler gets `Suspended` instead. Once a step has failed or has to wait, later steps raise `Suspended` too.
         """
         if self.error is not None or self.waits_for is not None or self._has_ended:
             raise handlers.Suspended
@@ -361,7 +364,7 @@ class Replay:
             self._stored = StoredSteps(reading.result())
 
     def _load_large_values(self, items: list[StepItem]) -> Waits:
-        """Load any results that are missing from `items`. The initial query for a task's steps omits large results."""
+        """Fetch a step's large results into `items`. Only small results are loaded at the start of a replay."""
         number = items[0].step
         if not _has_all_values(items):
             yield (reading := self._submit(self._with_retries, lambda: self._read(number)))
@@ -382,10 +385,7 @@ class Replay:
         return (self._spare_threads if has_connection(self._attempt) else self._threads).submit(function, *arguments)
 
     def _check_own_lock(self) -> None:
-        """Fail the task if it may be deadlocked with itself. Call this when a workflow step waits for a database lock.
-
-        If the handler has a transaction open, that transaction may be holding the lock.
-        """
+        """Fail the task if its handler's own open transaction may hold the database lock that a step is waiting for."""
         task = self._attempt.claim.task_id[:12]
         runtime = self._queue.runtime
         if has_transaction_on(self._attempt, None if runtime.is_service else runtime.url):
@@ -445,6 +445,6 @@ def _has_all_values(items: Sequence[StepItem]) -> bool:
 
 
 def _retry_argument(claim: Claim) -> str:
-    """Return the text to show as `ID` when an error message suggests `recovery retry ID`."""
+    """Return the argument for the `recovery retry ...` command that an error message suggests."""
     # A child task can only be retried through its root request. Its claim lacks that id, so use a placeholder.
     return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]

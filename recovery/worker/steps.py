@@ -393,5 +393,5 @@ def _asyncio_task() -> object:
 
 
 def _bounded_list(messages: Iterable[Message]) -> list[Message]:
-    """Convert an iterable of messages to a list, reading at most one more message than a batch may contain."""
+    """Read the messages for `call_all()` into a list, stopping as soon as there are too many for one batch."""
     return list(islice(messages, BATCH_MAX + 1))

@@ -1,7 +1,7 @@
 """Describes calls such as `task.sleep()` as workflow steps, so that a replay can match them with stored steps.
 
-The arguments that identify a step are validated here, and raise InvalidEnvelope if invalid. Options are validated only
-when a step first runs, because a deadline that was valid then may have passed by the time of a replay.
+Invalid arguments raise InvalidEnvelope. Options such as `deadline` are checked only on a step's first run, because a
+deadline may have passed by the time of a replay.
 """
 
 from __future__ import annotations

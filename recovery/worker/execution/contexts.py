@@ -40,10 +40,9 @@ async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt:
 
 
 def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Raise `error` inside the `App.around` context managers, as if a handler had raised it.
+    """Show the `App.around` context managers a failure that they missed, such as a crash of another process.
 
-    This lets them see a failure that happened elsewhere, such as a crash of another process. Return the context
-    variables that they set, for use by the `on_failure` hooks.
+    This enters them and raises `error` inside. Return the context variables that they set, for the `on_failure` hooks.
     """
     variables = copy_context()
     with suppress(Exception), ExitStack() as stack:
@@ -58,7 +57,7 @@ def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseExcepti
 
 
 async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """The async version of `pass_through`: raise `error` inside the `App.around` context managers."""
+    """Show the `App.around` context managers a failure that they missed. The async version of `pass_through`."""
     variables = copy_context()
     with suppress(Exception):
         async with AsyncExitStack() as stack:

@@ -1,4 +1,7 @@
-"""Detects lost writes: changes to ORM objects after they were detached from a task's session (clause 4.26)."""
+"""Detects lost writes, where a task function changes an ORM object after closing its session.
+
+See contract clause 4.26.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ if TYPE_CHECKING:
 
 
 class DetachedObjects:
-    """Tracks the ORM objects that `session.close()` detached, to detect later changes to them.
+    """Tracks ORM objects after a task function closes their session, to detect changes that would never be saved.
 
-    Unchanged objects can still be garbage-collected.
+    Tracking does not keep unchanged objects in memory.
     """
 
     def __init__(self) -> None:
@@ -44,7 +47,7 @@ class DetachedObjects:
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Mark a detached ORM object as saved if another session is saving a copy with the same changes.
+        """Avoid reporting a detached object's changes as lost when another session saves them through `merge()`.
 
         `copies` are the objects that the other session is flushing.
         """
@@ -54,7 +57,7 @@ class DetachedObjects:
                 self._accept(state)
 
     def accept_all(self) -> None:
-        """Ignore all changes made so far to the detached objects. Call this when the task function rolls back."""
+        """Do not report the detached objects' current changes as lost: the task function rolled back on purpose."""
         for state in self._states.copy():
             self._accept(state)
 

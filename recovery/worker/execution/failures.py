@@ -1,4 +1,4 @@
-"""Decides when the `App.on_failure` hooks are called, and with which arguments (clause 4.28)."""
+"""Decides when the `App.on_failure` hooks are called, and with which arguments (contract clause 4.28)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Failure:
     """The handler's context variables, or None if the handler did not run in this process."""
 
     def attempt_for_hooks(self, state: WorkerState) -> Attempt:
-        """Return an attempt that runs only the hooks, so that their usual time limit applies. It has no lease."""
+        """Return a dummy `Attempt` for running the `on_failure` hooks, so that the worker enforces their timeout."""
         attempt = Attempt(self.claim, state.callee_of(self.claim), state.now(), state.is_stopping)
         attempt.needs_renewal = False
         attempt.begin_hooks(state.now())
@@ -57,9 +57,9 @@ class Failures:
         self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Decide whether to call the `on_failure` hooks right away, before the attempt's outcome is stored.
+        """Return the claim to pass to the `on_failure` hooks, or None if the attempt is not known to have failed.
 
-        If the attempt is known to have failed, return the claim to pass to the hooks. Otherwise return None.
+        Call this after the handler ends, before its outcome is stored.
         """
         if ending.update is None:
             return None
@@ -89,11 +89,11 @@ class Failures:
         return claim.is_last_attempt or not update.retryable
 
     def is_unreported(self, attempt: Attempt, ending: Ending) -> bool:
-        """Return whether an attempt has failed, but its hooks will be called only after its outcome is stored."""
+        """Whether an attempt has failed without its `on_failure` hooks having been called yet."""
         return ending.kind in (Kind.FAILED, Kind.PERMANENT) and attempt not in self._was_final
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Schedule the `on_failure` hooks if the stored outcome is a failure that they have not been told about."""
+        """Schedule the `on_failure` hooks for a failure that only came to light when the outcome was stored."""
         was_final = self._was_final.pop(attempt, None)
         error = self._in_doubt.pop(attempt, None)
         context = self._contexts.pop(attempt, None)
@@ -104,7 +104,7 @@ class Failures:
             self.late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
 
     def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
-        """Queue a call of the `on_failure` hooks for each task that failed because its cost budget was spent."""
+        """Schedule the `on_failure` hooks for tasks that failed because their request reached its spending limit."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
             claim = with_message(self._queue, replace(bare, is_final=True))
@@ -112,9 +112,9 @@ class Failures:
 
 
 def with_message(queue: Queue, claim: Claim) -> Claim:
-    """Return a claim with its task's payload and options loaded from the database.
+    """Fill in an incomplete claim's payload and options from the database, in order to report on its task.
 
-    If they cannot be loaded, return the claim unchanged.
+    If the task cannot be read, return the claim unchanged.
     """
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:

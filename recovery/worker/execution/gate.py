@@ -1,4 +1,7 @@
-"""Prepares a claimed task before its handler runs: checks for a required approval, and stores `max_attempts`."""
+"""The checks between claiming a task and running it.
+
+The worker obtains any required approval, and copies the task function's `max_attempts` to the task's row.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +35,9 @@ NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add
 def guarded(
     route: Route | FunctionRoutes, person: str | None, valid_seconds: Duration | None
 ) -> Route | FunctionRoutes:
-    """Return a handler's configuration, using the worker's approval options as defaults.
+    """Apply the worker's `approval` and `approval_valid_seconds` options to handlers that do not set their own.
 
-    Raises Misconfigured if `approval_valid_seconds` is set without an approver.
+    Return the updated configuration. Raises Misconfigured if `approval_valid_seconds` is set without `approval`.
     """
     if isinstance(route, Route):
         return _guarded_function(route, person, valid_seconds)
@@ -72,12 +75,12 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
 
 
 def needs_gate(attempt: Attempt) -> bool:
-    """Whether the worker must check for an approval or store `max_attempts` before it runs this task."""
+    """Whether a task needs preparing before it runs: an approval check, or saving its function's `max_attempts`."""
     return attempt.callee.guard is not None or _must_store_max_attempts(attempt)
 
 
 def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Prepare a claimed task to run: store its `max_attempts`, and check for any required approval.
+    """Prepare a claimed task to run: copy its function's `max_attempts` to its row, and check any required approval.
 
     Return None if the handler may run. Otherwise return the attempt's outcome, such as "wait for approval".
     """
@@ -102,7 +105,7 @@ def _must_store_max_attempts(attempt: Attempt) -> bool:
 def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
     """Save the function's `max_attempts` on the task, so that the limit applies even if this worker dies.
 
-    Return None if the function may run. Otherwise return the attempt's outcome. See clause 4.27.
+    Return None if the function may run, or else an outcome such as "claim lost". See contract clause 4.27.
     """
     max_attempts = attempt.callee.max_attempts or 1
     if queue.runtime.is_service:
@@ -141,11 +144,11 @@ def _ending_without_approval(queue: Queue, attempt: Attempt, guard: ApprovalRequ
 
 
 def _retry_until_answered(attempt: Attempt, ask: Callable[[], R | None]) -> R | None:
-    """Repeat a database call until it returns a value other than None, and return that value.
+    """Repeat a database call while a row is locked or the database is unavailable, and return its result.
 
-    Return None if the attempt is interrupted or the worker stops first.
+    `ask` signals a locked row by returning None. Give up and return None if the attempt is told to stop.
     """
-    # Retry while a row is locked or the database is unavailable. The keeper thread logs any outage.
+    # The keeper thread logs any outage.
     while not attempt.should_stop():
         try:
             if (answer := ask()) is not None:

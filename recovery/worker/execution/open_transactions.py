@@ -1,4 +1,7 @@
-"""Detects transactions that a handler leaves open when it ends or runs a workflow step (clauses 4.25, 11.6)."""
+"""Detects a handler that still has a transaction open when it ends or takes a workflow step.
+
+See contract clauses 4.25 and 11.6.
+"""
 
 from __future__ import annotations
 
@@ -65,9 +68,9 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
-    """Yield callables that run each `on_failure` hook and then close the hook's SQLAlchemy sessions.
+    """Yield a call for each `on_failure` hook, followed by calls that close the SQLAlchemy sessions it used.
 
-    Run each callable before fetching the next one.
+    Make each call before fetching the next: a hook's sessions are known only after it has run.
     """
     for hook in hooks:
         sessions: set[Session] = set()
@@ -79,7 +82,7 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
 
 
 def expect_commit(session: Session) -> None:
-    """Record that the running handler sent a message in a session, so the worker can warn if it is not committed."""
+    """Note that the running handler sent a message through `session`, to warn later if the session never commits."""
     attempt = handlers.current.get()
     transaction = session.get_transaction()
     # A session that is bound to a connection need not commit: the connection may do that.
@@ -110,7 +113,7 @@ def _on_rollback(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
-    """Record that a transaction has ended. The worker tracks this in order to warn about uncommitted messages."""
+    """Cancel the warning about uncommitted messages if their transaction was committed or deliberately rolled back."""
     attempt = sender() if (sender := _senders.pop(transaction, None)) else None
     # A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes
     # the warning about lost messages.
@@ -169,7 +172,7 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 def check_left_open(attempt: Attempt) -> None:
     """Log a warning if a handler left a transaction open, or sent messages without committing them.
 
-    If a synchronous handler did not return normally, also roll back its sessions.
+    If a synchronous handler raised an exception, also roll back its open sessions.
     """
     callee = attempt.callee
     has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)

@@ -1,6 +1,6 @@
-"""Decides when a worker stops running a failing queue or task function for a while (clauses 4.16, 4.17).
+"""A circuit breaker that pauses a queue or task function whose tasks keep failing.
 
-This works like a circuit breaker. The module also decides which tasks are delayed in the meantime.
+Usually only retries are paused, and new tasks still run. See contract clauses 4.16 and 4.17.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ FIRST_ERRORS_MAX: Final = 1_000
 
 
 class Spacing:
-    """Staggers the delays of paused retries, so that they do not crowd out new tasks.
+    """Spreads paused retries over time, so that they do not crowd out new tasks.
 
-    While retries are paused, a worker still claims them, because a claim cannot filter them out. It puts each one back
-    in the queue with a delay. If all the delays ended together, the worker would have no time for new tasks.
+    The claim query cannot skip paused retries, so a worker claims each one and puts it back with a delay. If they all
+    came back at once, the worker would do nothing else.
     """
 
     # One instance is shared by all of a worker's paused queues and functions.
@@ -36,11 +36,11 @@ class Spacing:
     _reserved_until = -math.inf
 
     def measure(self, claim_seconds: float) -> None:
-        """Adapt the interval between delayed retries to the database's speed: slower claims mean a longer interval."""
+        """Adjust the interval between paused retries to the time that a claim took: slower claims widen it."""
         self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:
-        """Reserve and return a time for the next delayed retry, at least `self.seconds` after the previous one."""
+        """Pick the time at which a paused retry may become claimable again, at least `self.seconds` after the last."""
         self._reserved_until = max(self._reserved_until, now) + self.seconds
         return self._reserved_until
 
@@ -78,15 +78,15 @@ class Health:
     """The queue's count of `unpause` calls when this pause began. None until the database has returned it."""
 
     def is_paused(self, now: float) -> bool:
-        """Whether the queue or function is paused, either after repeated failures or after a `Postponed` exception."""
+        """Whether this queue or function is paused, because its tasks kept failing or one raised `Postponed`."""
         return self.is_failing or self.postponed_until > now
 
     def stopped_until(self) -> float:
-        """Return the earliest time at which this worker may start tasks of this queue or function again."""
+        """Return the time until which a pause stops even new tasks, not just retries. The time may be in the past."""
         return max(self.postponed_until, self.trial_at if self.holds_all else -math.inf)
 
     def delay_of_all(self, now: float) -> float:
-        """Return how many seconds a pause delays a new task, or 0 if new tasks may run."""
+        """Return the seconds for which a pause holds back every task, not just retries, or 0 if new tasks may run."""
         if self.stopped_until() > now or (self.holds_all and self.running):
             return within_put_off_limits(self.stopped_until() - now)
         return 0.0
@@ -128,16 +128,15 @@ class Health:
         return len(self.failed_ids) >= pause_after
 
     def record_error(self, claim: Claim, error: str | None) -> None:
-        """Remember which error a task failed with, to decide later whether a pause applies to its retry."""
-        # If a different error later pauses the retries, this task's retry is not delayed.
+        """Remember a task's error, so that its retry is not held back by a pause that a different error causes."""
         self.first_errors[claim.task_id] = error
         if len(self.first_errors) > FIRST_ERRORS_MAX:
             del self.first_errors[next(iter(self.first_errors))]
 
     def end_trial(self, claim: Claim, now: float) -> bool:
-        """End the current trial if `claim` belongs to it, and return whether it does.
+        """Record the end of a trial: the one retry that runs during a pause, to test whether the problem is fixed.
 
-        A trial is a single retry that runs during a pause, to test whether the problem is fixed.
+        Return False if `claim` was not the trial.
         """
         if claim.task_id != self.trial_id:
             return False
@@ -177,7 +176,7 @@ class Health:
         return was_failing
 
     def end_if_unpaused(self, unpauses: int, now: float, *, is_only_pause: bool) -> bool:
-        """Resume this paused queue or function if an operator has unpaused the queue. Return whether it resumed."""
+        """End this worker's automatic pause if an operator has since called `unpause`. Return whether it ended."""
         # `unpauses` is the queue's current count of `unpause` calls.
         has_risen = self.unpauses is not None and unpauses > self.unpauses
         self.unpauses = unpauses
@@ -196,5 +195,5 @@ class Health:
 
 
 def within_put_off_limits(seconds: float) -> float:
-    """Clamp a task's delay to the range from `PUT_OFF_SECONDS` to `PUT_OFF_SECONDS_MAX`."""
+    """Keep the delay between 5 seconds and 10 minutes when a worker puts a task back without running it."""
     return min(max(seconds, PUT_OFF_SECONDS), PUT_OFF_SECONDS_MAX)

@@ -60,10 +60,10 @@ _COMMITS: Final = re.compile(rf"(?is){_COMMENTS}(?:COMMIT|END)\b")
 
 
 class SessionGuard:
-    """Detects when a task function commits its SQLAlchemy session or loses changes.
+    """Detects when a task function commits its SQLAlchemy session, which is the worker's job, or loses changes.
 
-    The worker commits that session. If a `scoped_session` creates an extra one, for example in a nested Flask context,
-    the function must commit or roll back the extra session itself.
+    The worker does not commit extra sessions, such as one in a nested Flask context. The function must commit those or
+    roll them back.
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
@@ -83,7 +83,10 @@ class SessionGuard:
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Stop monitoring the session. If the function raised after a forbidden commit, fail the task permanently."""
+        """Stop monitoring the session.
+
+        A task function that tried to commit fails permanently, even if it went on to raise a different exception.
+        """
         self._stop()
         # The function may have replaced the guard's error with its own exception, but a retry would only try to commit
         # again.
@@ -103,7 +106,7 @@ class SessionGuard:
         return session
 
     def notice(self, session: Session) -> None:
-        """Start monitoring a new session if it belongs to the task function's `scoped_session`."""
+        """Start monitoring `session` if it comes from the same `scoped_session` as the task function's own session."""
         # This is called when any session begins a transaction.
         if self._registry is None or not self._is_watching or session in self._inner or session in self.sessions():
             return
@@ -121,7 +124,7 @@ class SessionGuard:
             )
 
     def notice_flush(self, session: Session) -> None:
-        """Note which detached ORM objects another session is saving, so that their changes are not reported as lost."""
+        """Handle a flush in another session, which may save changes that would otherwise be reported as lost."""
         # A helper function may merge a detached object into its own session and store the changes there.
         if session not in self.sessions():
             self._detached.accept_originals(session.dirty)
@@ -145,7 +148,7 @@ class SessionGuard:
         return backend_of(self.engine).has_one_writer and any(watched.has_begun() for watched in self._watched)
 
     def unfinished_inner_sessions(self) -> list[Session]:
-        """Return the nested sessions that were left with uncommitted changes, for example by a nested Flask context."""
+        """Return the extra sessions that the task function left uncommitted, such as one in a nested Flask context."""
         return [session for session, inner in self._inner.copy().items() if inner.is_unfinished()]
 
     def sessions(self) -> list[Session]:
@@ -153,10 +156,9 @@ class SessionGuard:
         return [watched.session for watched in self._watched] or [self._first]
 
     def session(self) -> Session:
-        """Return the session that the worker should commit for the task function.
+        """Return the session that the worker should commit: the one with changes, or else the newest.
 
-        With a `scoped_session`, the function may have used several. Return the one with changes, or else the latest.
-        Raises Failed if more than one has changes.
+        A task function can have several if it calls `scoped_session.remove()`. Raises Failed if two have changes.
         """
         if len(self._watched) == 1:
             return self._first
@@ -325,7 +327,7 @@ class _OwnSession(_WatchedSession):
         return super().has_changes() or (self._is_connected() and self._has_written())
 
     def has_begun(self) -> bool:
-        """Whether the database driver has begun the session's transaction."""
+        """Whether the session's transaction has really begun in the database, and not just in SQLAlchemy."""
         connection = self._connection
         if connection is None or not self._is_connected() or not self.session.is_active:
             return False

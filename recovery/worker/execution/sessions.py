@@ -1,4 +1,7 @@
-"""Runs functions with `session=True`, committing their changes and their result in one transaction (clause 4.26)."""
+"""Runs task functions with `session=True`, committing their changes and their result in one transaction.
+
+See contract clause 4.26.
+"""
 
 from __future__ import annotations
 
@@ -260,7 +263,7 @@ def _ping_at_checkout() -> None:
 
 
 def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
-    """Check that a pooled connection is alive before the running task's engine uses it, as `pool_pre_ping` does."""
+    """Test a pooled connection before a task's session uses it, so that a dead one is replaced (as `pool_pre_ping`)."""
     attempt = handlers.current.get()
     engine = attempt.session_engine if isinstance(attempt, Attempt) else None
     if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):

@@ -178,7 +178,8 @@ class WorkerState(Lifecycle):
     def may_claim(self) -> bool:
         """Whether the worker may claim tasks now.
 
-        It may not while it is stopping, or shortly after a system sleep or a database outage.
+        False during shutdown. Also False just after a database outage or system sleep, to give other workers time to
+        renew their leases.
         """
         return not self.stopping and self.now() >= self.rest_until
 
@@ -195,7 +196,10 @@ class WorkerState(Lifecycle):
         return super().now()
 
     def notice_gap(self, expected_seconds: float) -> None:
-        """Detect an unexpected jump in time, for example after the computer slept, and report it to `after_gap`."""
+        """Check whether more time than expected has passed since the last check, as when the computer slept.
+
+        Leases may then have expired, which `after_gap` deals with.
+        """
         before, self._checked_at = self._checked_at, (self.now(), self.wall_time())
         # Check the wall clock as well, because the monotonic clock stops while a computer sleeps.
         seconds = max(self._checked_at[0] - before[0], self._checked_at[1] - before[1])

@@ -1,4 +1,7 @@
-"""Records a worker process's claims in shared memory, so that its parent can read them if it dies (clause 4.15)."""
+"""Records a worker process's claims in shared memory, so that the pool can recover its tasks after a crash.
+
+See contract clause 4.15.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ class Ledger:
                 INTERRUPTION.pack_into(self._memory, attempt.ledger_offset + 1 + CLAIM.size, *texts)
 
     def fail(self, attempt: Attempt, error: str) -> None:
-        """Record a permanent failure, so that the task does not run again if the process dies in a failure hook."""
+        """Note that a task has failed for good, so that a crash in its `on_failure` hooks cannot make it run again."""
         self.interrupt(attempt, Interruption("failed", error))
         self._memory[attempt.ledger_offset] = FAILED
 

@@ -106,10 +106,10 @@ class Reporter(Protocol):
 class WorkerPool:
     """Runs each worker in a separate process, and recovers the tasks of a process that dies.
 
-    If the process crashed while running a single task, that attempt fails. If it was running several, they all go back
-    to their queues.
+    A crash counts as a failed attempt if only one task was running. With several, the culprit is unknown, so they all
+    go back to their queues.
 
-    The callbacks passed to the constructor run in the child processes, so the parent never imports the user's code.
+    The constructor's callbacks run in the child processes, so the parent never imports the user's code.
     """
 
     def __init__(
@@ -305,7 +305,7 @@ class WorkerPool:
 
 
 def _shared_time(monotonic_time: float) -> c_double:
-    """Store a time in memory that is shared with the processes that are forked later."""
+    """Return a timestamp in shared memory, which child processes can read and update."""
     shared = c_double.from_buffer(mmap.mmap(-1, sizeof(c_double)))
     shared.value = monotonic_time
     return shared
@@ -320,7 +320,7 @@ def _refuse_greenlets() -> None:
 
 @contextmanager
 def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
-    """Preserve a worker's pauses when its process is replaced after `max_tasks` tasks."""
+    """Pass a worker's pauses on to its replacement process, so that a restart after `max_tasks` does not end them."""
     healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
     if data := note.take():
         earlier = pickle.loads(data)
@@ -333,16 +333,16 @@ def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
 
 
 def _keep_one_connection(queue: Queue) -> None:
-    """Make a worker that runs one task at a time keep only one PostgreSQL connection open.
+    """Make a one-slot worker keep only one PostgreSQL connection open, to save server resources.
 
-    It needs a second connection only for periodic maintenance, and an idle one would waste server resources.
+    A second one is needed only briefly, for periodic maintenance.
     """
     if queue.runtime.url.get_backend_name() == "postgresql":
         database_runtime(queue).transactions.keeps_one_connection = True
 
 
 def _kill_leftover_programs(worker: Worker, attempt: Attempt) -> None:
-    """Kill any subprocesses that an interrupted attempt left running, and then replace the worker process."""
+    """If an interrupted handler left subprocesses running, kill them and restart this worker process."""
     state = worker.execution_state
     if not state.stopping and kill_programs(state.now() - attempt.began_at):
         logger.warning("An interrupted attempt has left programs running. They are killed, and its process replaced.")

@@ -95,9 +95,9 @@ def write_lines(descriptor: int, lines: Iterable[bytes]) -> None:
 class Job:
     """A function that runs in its own child process, and is restarted if it fails or is killed.
 
-    - `run`: the function. It receives a shared-memory buffer, and returns the exit code.
+    - `run`: the function, which returns the exit code. It receives a shared-memory buffer for noting unfinished work.
     - `every_seconds`: if set, the job is repeated at this interval.
-    - `after_death`: a cleanup function that runs in a new process if the job dies with data in its buffer.
+    - `after_death`: cleans up that unfinished work, in a new process, if the job dies.
     """
 
     run: Callable[[Note], int]
@@ -307,9 +307,9 @@ def _die_with_parent(read_end: int) -> None:
 
 
 def kill_programs(age_seconds_max: float) -> bool:
-    """Kill the other processes in this process group that are at most `age_seconds_max` seconds old.
+    """Kill a handler's leftover subprocesses: those in this process group that are at most `age_seconds_max` old.
 
-    Return whether any were found. Finding them needs /proc: without it, kill nothing and return True to be safe.
+    Return whether there may have been any. Without /proc they cannot be found or killed, so the answer is always True.
     """
     if not Path("/proc/self/stat").exists():
         return True
