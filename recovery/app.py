@@ -108,9 +108,9 @@ class FunctionRoutes:
 
 
 class TaskOptions(TypedDict, total=False):
-    """The types of the keyword options of `App.task`.
+    """The keyword options of `App.task`, for type checkers.
 
-    `claim`, `steps` and `session` are left out, because they change the signature of the decorated function.
+    The overloads of `App.task` declare `claim`, `steps` and `session`, which affect its return type.
     """
 
     queue: str
@@ -165,7 +165,7 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
 
 
 def _with_defaults(choose: Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]) -> Callable[[F], F]:
-    """Return a decorator for App methods such as `task`. It takes any omitted options from `App(defaults=...)`."""
+    """Make an App method, such as `App.task`, fill in omitted options from `App(defaults=...)`."""
 
     def decorate(method: F) -> F:
         @wraps(method)

@@ -68,9 +68,10 @@ def sending_to(queue: Queue) -> Iterator[None]:
 
 
 class AppDatabase:
-    """Chooses the `Queue` that an App uses each time it sends a message. Thread-safe.
+    """An App's access to its database, for sending messages. Thread-safe.
 
-    In a worker or a test, the App normally uses the `Queue` that is already open there. Elsewhere, it opens its own.
+    A worker or a test already has a `Queue` object open, and the App normally reuses it. Elsewhere, the App opens its
+    own.
     """
 
     _url_engine: sa.Engine | None = None
@@ -168,24 +169,27 @@ class AppDatabase:
         return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
 
     async def raise_after_other_sends(self, error: Exception) -> NoReturn:
-        """Raise the error of a send, once the concurrent sends in the running task's session have ended."""
+        """Wait for the other async sends that share the task function's session, and then raise `error`.
+
+        Raising at once could roll the session back while those sends are still writing.
+        """
         if (session := task_session.get()) is not None and session.is_async:
             async with session.task_lock():
                 raise error
         raise error
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
-        """Run a queue operation, such as a send, in the running task function's transaction if possible.
+        """Run a queue operation, such as a send, as part of the running task function's transaction.
 
-        Otherwise the operation runs directly on the given queue, in its own transaction.
+        If there is no suitable transaction to join, the operation commits by itself.
         """
         session = self._session_to_join(queue)
         return call(queue) if session is None else session.send(queue, call, must_join=must_join)
 
     def borrowed_queue(self) -> Queue | None:
-        """Return the queue of the current worker or test, or None if the App should use its own queue.
+        """Return a copy of the `Queue` object that the current worker or test has open, for the App to send through.
 
-        The result is a copy, so that its settings can be changed without affecting the worker or the test.
+        Return None if the App must open its own.
         """
         notice_fork()
         other = self._worker_queue() or (_test_queues[-1] if _test_queues else self.served)
@@ -214,7 +218,10 @@ class AppDatabase:
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """Return the worker's queue if a handler is running and this App uses the same tables, or else None."""
+        """Return the worker's `Queue` object, so that a running handler can send through it.
+
+        Return None outside a handler, or if this App is configured for another database or other tables.
+        """
         queue, served = worker_queue.get() or (None, self)
         if served is self:
             return queue
@@ -226,7 +233,10 @@ class AppDatabase:
         return None if has_own_database or has_own_tables else queue
 
     def _session_to_join(self, queue: Queue) -> TaskSession | None:
-        """Return the running task function's `TaskSession` if it can store messages for this queue, or else None."""
+        """Return the running task function's session, so that a message can be committed with the function's writes.
+
+        Return None if there is no such session, or if it cannot reach the tables of `queue`.
+        """
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
         if open_sessions and handlers.current.get() is None and _may_be_in_pool():
@@ -236,7 +246,7 @@ class AppDatabase:
         return None
 
     def _can_join(self, queue: Queue, session: TaskSession) -> bool:
-        """Return whether messages for this queue can be stored in a task function's transaction."""
+        """Return whether a task function's session can reach the tables where `queue` stores its messages."""
         if queue.runtime.is_service:
             return False
         transactions = database_runtime(queue).transactions
@@ -263,7 +273,7 @@ class AppDatabase:
         return is_service(self.url or url_or_default(None))
 
     def _own_queue(self) -> Queue:
-        """Return the App's own queue, opening it on first use."""
+        """Return a `Queue` object for the database that the App is configured with, opening it on first use."""
         if self.url is not None or (factory := self._session()) is None:
             url = self.url or url_or_default(None)
             # The session factory may be bound later. A new queue is then opened with that engine's connection settings.
@@ -275,9 +285,9 @@ class AppDatabase:
         return self._open_once(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_matching(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return the App's SQLAlchemy engine for a database URL, or None if it has none.
+        """Find the application's SQLAlchemy engine for a URL, so that recovery can copy its connection settings.
 
-        Raises Misconfigured if the URL has weaker TLS settings than one of the App's engines.
+        Return None if there is none. Raises Misconfigured if the URL has weaker TLS settings than the application uses.
         """
         others = {}
         for factory in (self._session(), *self.function_factories):
@@ -314,11 +324,7 @@ class AppDatabase:
 
 
 class _SharedQueue:
-    """A mixin for the queue that `App.get_queue` returns. It makes `queue.send()` behave like `my_task.send()`.
-
-    In a worker or a test, messages go to the `Queue` that is already open there. In a task function with
-    `session=True`, they join the function's transaction.
-    """
+    """A mixin that makes `app.get_queue().send()` use the same database and transaction as `my_task.send()`."""
 
     app_database: AppDatabase
 
@@ -361,13 +367,13 @@ class _SharedQueue:
 
 @cache
 def _shared_class(base: type) -> type:
-    """Return a subclass of the given queue class that includes the `_SharedQueue` mixin."""
+    """Build the class of the object that `App.get_queue` returns, by adding `_SharedQueue` to a queue class."""
     # `base` is `Queue`, a user's subclass of it, or the client class for a remote service.
     return type(base.__name__, (_SharedQueue, base), {})
 
 
 def _plain_copy(queue: object) -> Queue:
-    """Return a shallow copy of a `Queue` object, without the `_SharedQueue` mixin."""
+    """Copy a `Queue` object. The copy always sends directly, even if the original came from `App.get_queue`."""
     # The queue of a worker or a test has the mixin if it came from `App.get_queue`.
     return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
 

@@ -235,18 +235,18 @@ class Overloaded(RecoveryError):
 
 
 def reveals_commit_outcome(error: RecoveryError) -> bool:
-    """Return whether an error settles the outcome of a write that was repeated after a lost connection.
+    """Return whether an error is a definite answer to a write that was sent twice.
 
-    `Fenced` and `PayloadCollision` do, because they are based on what the database now contains. After any other error,
-    the first write may or may not have been committed.
+    A write is sent again if the connection drops during its commit. `Fenced` and `PayloadCollision` are definite,
+    because they reflect what is stored. An error such as `Busy` leaves it unknown whether the first write succeeded.
     """
     return isinstance(error, Fenced | PayloadCollision)
 
 
 def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
-    """List an exception and those reachable from it through the named attributes, such as `"__cause__"`.
+    """List an exception and all exceptions chained to it or grouped inside it, nearest first.
 
-    The search is breadth-first, and also looks inside exception groups.
+    `links` names the attributes to follow, such as `"__cause__"`.
     """
     errors = [] if error is None else [error]
     seen = set(map(id, errors))
@@ -260,5 +260,5 @@ def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
 
 
 def failed_steps(errors: list[BaseException]) -> list[int]:
-    """Return the workflow step number of each `CallFailed` in a list of exceptions."""
+    """Return the numbers of the workflow steps that raised the `CallFailed` exceptions among `errors`."""
     return [error.step for error in errors if isinstance(error, CallFailed) and error.step is not None]

@@ -88,9 +88,9 @@ class AttemptSessions(Protocol):
         """Return all sessions that the task function has used in this attempt."""
 
     def blocks_other_writers(self) -> bool:
-        """Return whether the task function's transaction prevents other connections from writing safely.
+        """Return whether a write on another connection would conflict with the task function's open transaction.
 
-        SQLite allows one writer at a time, so a second writer would either hang or make the function fail.
+        This happens on SQLite, which allows only one writer at a time.
         """
 
 
@@ -121,10 +121,10 @@ class TaskSession:
 
     @contextmanager
     def joined_by_sends(self) -> Iterator[None]:
-        """Store the messages sent during a `with` block in the task function's transaction.
+        """Make sends inside this `with` block use the task function's transaction by default.
 
-        The block should run the task function and then call `commit`. Otherwise the attempt counts as failed, and any
-        threads that it left running can no longer send.
+        End the block by calling `commit`. Without a commit, the attempt counts as failed, and its threads can no longer
+        send.
         """
         session_token = task_session.set(self)
         check_token = before_own_send.set(self._check_own_send)
@@ -152,7 +152,7 @@ class TaskSession:
             raise
 
     def username(self) -> str | None:
-        """Return the database role in the URL of the session's engine."""
+        """Return the database user name from the session's connection URL."""
         return self._guard.engine.url.username
 
     def is_open(self) -> bool:
@@ -193,17 +193,14 @@ class TaskSession:
         return call(queue)
 
     def notice_commit(self, transaction: SessionTransaction) -> None:
-        """Record that a SQLAlchemy session committed during this attempt."""
+        """Record a commit during the attempt, so that a later rollback can warn that some rows remain stored."""
         self._saw_other_commit |= self.is_open()
         # The committed rows stay stored even if the attempt fails. Messages that `after_commit` listeners send must
         # stay too, so they get their own transactions.
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Warn if a rollback undoes only part of a task function's work.
-
-        The messages that it sent are discarded, but rows that it committed in a second session remain.
-        """
+        """Warn if a rollback discards a task function's messages after it has committed rows in another session."""
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
 

@@ -43,7 +43,7 @@ def _as_text(value: object) -> str:
 
 
 def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
-    """Restore the sender's context variables from a message's `values`. Variables not listed there are unchanged."""
+    """Set context variables in the worker to the values that the sender attached to the message."""
     for variable in variables:
         if values and variable.name in values:
             variable.set(values[variable.name])

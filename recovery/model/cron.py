@@ -81,11 +81,11 @@ DAYS_IN_EVERY_MONTH: Final = 28
 
 
 class Elapsed(NamedTuple):
-    """A summary of a schedule's past firing times.
+    """The times at which a schedule should have fired since it was last checked. After downtime, there can be many.
 
-    - `latest`: the most recent firing time.
-    - `previous`: the firing time before `latest`, or `latest` itself if there is only one.
-    - `earlier`: the number of firing times before `latest`. For a cron expression, it is at most COUNTED_MAX.
+    - `latest`: the last of these times.
+    - `previous`: the second to last, or `latest` if there is only one.
+    - `earlier`: how many came before `latest`. For a cron expression, counting stops at COUNTED_MAX.
     """
 
     latest: float
@@ -167,9 +167,9 @@ class Cron:
         raise InvalidEnvelope("cron matches no day in the next 50 years. Check its days and months.", field="cron")
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Count the schedule's firing times from `first` to `now`, and find the last two.
+        """Summarize the scheduled times from `first` to `now`, so that missed runs can be reported.
 
-        `first` must itself be a firing time.
+        `first` must match the cron expression.
         """
         times = self._between(first, now)
         earlier = len(times) - 1

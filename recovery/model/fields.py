@@ -58,17 +58,17 @@ def shortened(text: str, characters_max: int = 80) -> str:
 
 
 def integer(low: int, high: int) -> Rule:
-    """Return a rule that accepts an integer from `low` to `high`."""
+    """Return a validation rule for an integer from `low` to `high`."""
     return Rule(partial(checked_int, low=low, high=high), {"type": "integer", "minimum": low, "maximum": high})
 
 
 def seconds(low: float, high: float) -> Rule:
-    """Return a rule that accepts a duration from `low` to `high` seconds, as a number or a timedelta."""
+    """Return a validation rule for a duration from `low` to `high` seconds, given as a number or a timedelta."""
     return Rule(partial(checked_seconds, low=low, high=high), {"type": "number", "minimum": low, "maximum": high})
 
 
 def span(low: float, high: float) -> Rule:
-    """Return a rule that accepts a duration from `low` to `high` seconds, including as text such as `1h30m`."""
+    """Return a validation rule for a duration from `low` to `high` seconds. It also accepts text such as `1h30m`."""
 
     def check(value: object, name: str) -> float:
         if isinstance(value, str) and (value := parse_span(value)) is None:
@@ -79,7 +79,7 @@ def span(low: float, high: float) -> Rule:
 
 
 def one_of(choices: Sequence[str]) -> Rule:
-    """Return a rule that accepts only the strings in `choices`."""
+    """Return a validation rule that accepts only the strings in `choices`."""
 
     def check(value: object, name: str) -> object:
         if value not in choices:

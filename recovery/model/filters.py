@@ -28,7 +28,7 @@ class Criterion:
 
 
 def criterion(rule: Rule, label: str, usage: str, description: str) -> Any:
-    """Declare a field of `TaskFilter`."""
+    """Declare one way to filter tasks, such as by queue, as a dataclass field of `TaskFilter`."""
     return field(default=None, metadata={"criterion": Criterion(rule, label, usage, description)})
 
 

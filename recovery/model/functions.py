@@ -81,10 +81,13 @@ class Sender(Protocol):
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
 
     async def raise_after_other_sends(self, error: Exception) -> NoReturn:
-        """Raise the error of a send, once the concurrent sends in the running task's session have ended."""
+        """Wait for the other async sends that share the task function's session, and then raise `error`.
+
+        Raising at once could roll the session back while those sends are still writing.
+        """
 
     def carried_values(self) -> dict[str, str] | None:
-        """Return the current values of the App's `carry=` context variables as strings, or None if none is set."""
+        """Return the context variables to send with a message, as chosen by `App(carry=...)`. None without `carry`."""
 
 
 class UnknownArgumentError(Exception):
@@ -511,9 +514,9 @@ def _checked_sender(sender: Sender | None) -> Sender:
 
 
 class _RejectingReader(Reader):
-    """Rejects any value that is sent for a parameter whose type has no JSON form.
+    """The validator for a task function's parameter that cannot be sent as JSON. It rejects every value.
 
-    A task function may still have such a parameter, as an optional one for a decorator to fill in.
+    An example is an optional database connection, which a decorator supplies instead of the sender.
     """
 
     def __init__(self, reason: str) -> None:

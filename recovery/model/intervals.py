@@ -46,7 +46,7 @@ class Interval:
         return float((moment // self.seconds + 1) * self.seconds)
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Count the schedule's firing times from `first` to `now`, and find the last two."""
+        """Summarize the scheduled times from `first` to `now`, so that missed runs can be reported."""
         latest = self.next_after(now) - self.seconds
         return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
 
@@ -55,12 +55,12 @@ Times = Cron | Interval
 
 
 def is_interval(expression: str) -> bool:
-    """Whether the stored expression of a schedule is an interval."""
+    """Whether a schedule expression is an interval, such as `@every 90s`, rather than a cron expression."""
     return expression.startswith(PREFIX)
 
 
 def stored_times(expression: str, zone: str) -> Times:
-    """Parse a schedule's stored expression into a `Cron` or an `Interval`. Raises InvalidEnvelope."""
+    """Parse a stored schedule expression, such as `0 9 * * *` or `@every 90s`. Raises InvalidEnvelope."""
     return Interval(expression.removeprefix(PREFIX)) if is_interval(expression) else Cron(expression, zone)
 
 

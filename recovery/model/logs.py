@@ -28,10 +28,7 @@ class Log:
     at: float = 0.0
 
     def after(self, end: int) -> str:
-        """Return the stored output that follows the first `end` characters ever logged.
-
-        Output that was already discarded is left out.
-        """
+        """Return the output that is new since an earlier `Log`. Pass that log's `end`, its total character count."""
         return self.output[max(0, len(self.output) - (self.end - end)) :]
 
     def progress_line(self) -> str:

@@ -53,7 +53,7 @@ class Option:
 
 
 def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
-    """Declare a field of `Options`."""
+    """Declare a message option, such as `priority`, as a dataclass field of `Options`."""
     return field(default=default, metadata={"option": Option(default, rule, description, **flags)})
 
 
@@ -142,9 +142,10 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
 
 
 def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Prepare message options to override earlier ones, by setting their alternatives to None.
+    """Return message options that can be merged over the defaults without a conflict.
 
-    For example, a message cannot have both `deadline` and `expires_in`, so passing `deadline` adds `expires_in=None`.
+    For example, a message cannot have both `deadline` and `expires_in`. If `deadline` is given, the result also has
+    `expires_in=None`, to clear any default.
     """
     cleared = {name: None for pair in DURATION_OF.items() if not options.keys().isdisjoint(pair) for name in pair}
     return {**cleared, **options}

@@ -43,7 +43,10 @@ def masked_start(text: str) -> str:
 
 
 def masked_error(error: str, secrets: Collection[str]) -> str:
-    """Mask secrets in an error message, but leave its file and line alone, because failures are grouped by them."""
+    """Hide the given secrets in an error message.
+
+    Source locations such as `billing.py:12` stay intact, because they are used to group failures.
+    """
     forms = {form for secret in secrets for form in (secret, repr(secret)[1:-1])}
     quoted = {form for form in forms if form in error}
     # If a long message was truncated, it may end with the beginning of a secret.
@@ -105,9 +108,9 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
 
 def search_substring(wanted: str) -> str:
-    """Return the text to look for in stored payloads when a user searches tasks, such as `7` for `user_id=7`.
+    """Reduce a search such as `user_id=7` to a substring, `7`, that every matching payload must contain.
 
-    SQL uses it as a quick filter before the exact check in `has_argument`.
+    This lets SQL rule out most tasks before Python checks the rest.
     """
     named = NAMED_VALUE.fullmatch(wanted)
     return canonical_json(wanted if named is None else named["value"])[1:-1]

@@ -37,17 +37,17 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
 
 
 def suggested_url() -> str | None:
-    """Return the `--url` value that is currently added to suggested commands, if any."""
+    """Return the database URL to include when an error or report suggests a `recovery` command, or None."""
     return _database[-1].get("url")
 
 
 def is_app_known() -> bool:
-    """Return whether suggested commands use an App, which `--app` or RECOVERY_APP names."""
+    """Return whether the user named an App with `--app` or RECOVERY_APP, so that suggested commands can rely on it."""
     return "app" in _database[-1]
 
 
 def for_this_database(sentence: str) -> str:
-    """If a sentence ends with a suggested `recovery` command, add the options for this database, such as `--url`."""
+    """Make a hint that ends in a command, such as `recovery show ID`, ready to paste by adding options like `--url`."""
     # The sentence was written by another process, so it lacks the options of the running command.
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
 
@@ -76,7 +76,7 @@ def in_quotes(name: str) -> str:
 
 @contextmanager
 def suggesting(options: dict[str, str | None]) -> Iterator[None]:
-    """Add `options` to every command that is suggested, in any thread, until the block ends."""
+    """Add options such as `--url` to the commands that errors and reports suggest during this block, in all threads."""
     _database.append(options)
     try:
         yield

@@ -57,7 +57,7 @@ class Workload:
 
 
 def deleted_early_note(queues: Iterable[str]) -> str:
-    """Return a footnote for statistics, saying that tasks already deleted under a short retention are not counted."""
+    """Return a footnote warning that these queues' counts are too low, because `keep=` has deleted done tasks early."""
     return f"Counts leave out the done tasks that keep has deleted in {', '.join(map(repr, queues))}."
 
 

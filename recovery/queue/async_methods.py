@@ -19,7 +19,7 @@ class Awaiting:
     """Base class for async wrappers, which call a synchronous object without blocking the event loop."""
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
-        """Return `call(wrapped)`, where `wrapped` is the synchronous object, such as a `Queue`."""
+        """Run `call` on the wrapped synchronous object, such as a `Queue`, without blocking the event loop."""
         raise NotImplementedError
 
 

@@ -102,7 +102,10 @@ def is_same_database(connection: sa.Connection, transactions: Transactions) -> b
 
 
 class SessionLock:
-    """Lets only one asyncio task use a session at a time. It is reentrant, so that event listeners can send too."""
+    """Lets only one asyncio task use a SQLAlchemy session at a time.
+
+    The lock is reentrant, because a send can trigger a SQLAlchemy event listener that sends another message.
+    """
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -112,8 +115,8 @@ class SessionLock:
     async def held(self) -> AsyncIterator[None]:
         """Hold the lock during an `async with` block.
 
-        An exception leaves the block only after the other waiting tasks have had their turn. `asyncio.gather` does not
-        stop them, so they would otherwise write after the caller's rollback.
+        If the block raises, the exception is delayed until the coroutines waiting for the lock have used it. Otherwise,
+        one failed send in an `asyncio.gather` could cause a rollback while the other sends go on writing.
         """
         if self._owner is asyncio.current_task():
             yield

@@ -14,7 +14,7 @@ from recovery.storage.urls import without_secrets
 
 
 def engine_in_use(transactions: Transactions) -> sa.Engine:
-    """Return the engine that a queue is using now. In tests, `testing.redirect` may have replaced the original."""
+    """Return the SQLAlchemy engine behind a `Queue` object, or the test engine if `testing.redirect` is active."""
     return (transactions.stand_in or transactions).engine
 
 
@@ -35,7 +35,10 @@ def _database_address(url: sa.URL) -> tuple[object, ...]:
 
 
 def default_schemas(first: Transactions, second: Transactions) -> set[str | None]:
-    """Return the default schema names of two queues, or an empty set if the queues are in different databases."""
+    """Return the default database schemas, such as `{"public"}`, that two `Queue` objects connect to.
+
+    This helps to decide whether they can share a transaction. The set is empty if they use different databases.
+    """
     # Connect to both queues, because different URLs can refer to the same database.
     backend = backend_of(first.engine)
     if backend is not backend_of(second.engine):

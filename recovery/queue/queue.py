@@ -245,7 +245,7 @@ def wait_until(timeout_seconds: Duration) -> float:
 
 
 def pauses(timeout_seconds: Duration) -> Iterator[float]:
-    """Yield the number of seconds to sleep after each poll, with exponential backoff, until the timeout expires."""
+    """Yield growing sleep times, in seconds, for a loop that polls until a task ends. Stop after the timeout."""
     until = wait_until(timeout_seconds)
     pause, longest = POLL_SECONDS
     while (left := until - time.monotonic()) > 0:

@@ -35,7 +35,7 @@ def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iter
 
 
 def lists_retried(wanted: TaskFilter) -> bool:
-    """Return whether a task list with this filter should include tasks that have been retried."""
+    """Return whether a task list should also show old tasks that a manual retry has replaced."""
     # A list for a time range serves as a history, so it includes them. The exception is a filter with a state and no
     # end time, such as `--state failed --since 1h`, where the user wants to see what still needs action.
     has_start = (wanted.since, wanted.ended_since) != (None, None)
@@ -44,7 +44,7 @@ def lists_retried(wanted: TaskFilter) -> bool:
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
-    """Yield the matching tasks for a bulk `retry` or `resolve`, except those already retried or resolved.
+    """Yield the tasks that a bulk `retry` or `resolve` should act on: those that match and are not yet dealt with.
 
     Child tasks are left out, because they are retried with their workflow.
     """

@@ -30,10 +30,10 @@ Code that runs in the queue's thread pool checks it in order to end a long wait 
 
 
 class Watches:
-    """Notifies subscribers of database changes, such as a new task.
+    """Calls subscribers from a background thread when the database changes, for example when a task arrives.
 
-    Callbacks run in a background thread. Treat them as hints: they can be spurious, or late after an outage. With a
-    test clock, they never run.
+    A call is only a hint to check the database: it may be a false alarm, or come late after an outage. Watching is
+    turned off in tests that use a fake clock.
     """
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:

@@ -15,7 +15,7 @@ PART: Final = re.compile(r"\{\{|\}\}|\{(?P<path>[^\s{}.]+(?:\.[^\s{}.]+)*)\}")
 
 
 def checked_template(template: object, option: str = "title") -> str:
-    """Validate and return a template. Raises InvalidEnvelope if a brace is neither escaped nor part of a field."""
+    """Validate and return a template such as `Issue {issue.number}`. Raises InvalidEnvelope for a stray brace."""
     text: str = TITLE.check(template, option)
     if re.search("[{}]", PART.sub("", text)):
         rule = "Name a field of the body like {issue.title}, without spaces, and write {{ or }} for a brace."
@@ -24,9 +24,9 @@ def checked_template(template: object, option: str = "title") -> str:
 
 
 def checked_key_template(template: object, option: str) -> str:
-    """Validate and return a template such as `issue-{issue.number}`. Raises InvalidEnvelope.
+    """Validate and return a webhook's template for task keys or event names, such as `issue-{issue.number}`.
 
-    Webhooks use such templates to build task keys and event names, so the expanded text has a length limit.
+    Raises InvalidEnvelope if it is malformed, or would always produce too long a name.
     """
     text = checked_template(template, option)
     if not is_text_key(_filled(text, lambda _: "0")):
@@ -78,9 +78,9 @@ def _filled(template: str, text_of: Callable[[str], str]) -> str:
 
 
 def _text_at(value: Any, path: str) -> str:
-    """Return the string, number or boolean at a dotted path as text, or an empty string if there is none.
+    """Look up a path such as `issue.labels.0.name` in JSON data, and return the value as text.
 
-    A numeric path segment indexes into a list.
+    Return an empty string for anything but a string, a number or a boolean.
     """
     for name in path.split("."):
         if isinstance(value, list) and name.isdecimal() and int(name) < len(value):

@@ -31,7 +31,7 @@ STRIPE_SECRET: Final = (
 
 @dataclass(frozen=True, slots=True)
 class RefusedDelivery:
-    """A correctly signed webhook delivery that was not stored. `delivery_id` is the id that its sender gave it."""
+    """An incoming webhook request that was refused despite a valid signature. Its sender chose `delivery_id`."""
 
     delivery_id: str
     reason: str
@@ -73,9 +73,9 @@ class Webhook:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A webhook delivery that was verified and parsed.
+    """An incoming webhook request, verified and parsed.
 
-    `body` is the complete request body. Deliveries with the same `digest` are duplicates.
+    `body` is the complete HTTP body. Requests with the same `digest` are duplicates.
     """
 
     delivery_id: str
@@ -120,7 +120,7 @@ def checked_webhook(webhook: Webhook) -> Webhook:
 
 
 def default_secret(kind: str, replaced: Webhook | None) -> str | None:
-    """Choose a secret for a webhook that is saved without one: keep the existing secret, or generate one.
+    """Return the signing secret to use when the user gives none: the webhook's current secret, or a random one.
 
     Raises InvalidEnvelope for a new Stripe webhook, because only Stripe can issue its secret.
     """
@@ -154,7 +154,7 @@ def _checked_dotted_names(names: Sequence[str], option: str) -> tuple[str, ...]:
 
 
 def takes_event(webhook: Webhook, name: str | None) -> bool:
-    """Return whether an event name passes the webhook's event filter. `issues` also matches `issues.opened`."""
+    """Return whether a webhook subscribes to an event type. Subscribing to `issues` includes `issues.opened`."""
     return not webhook.events or any(f"{name or ''}.".startswith(f"{wanted}.") for wanted in webhook.events)
 
 
@@ -182,7 +182,7 @@ def _below_index(paths: Sequence[str], index: int) -> list[str]:
 
 
 def payload_of(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Build the message payload for a webhook delivery."""
+    """Build the payload of a task or event from the HTTP request that a webhook received."""
     body = only_fields(event.body, event.fields)
     # Nest the body under its own key, so that the sender cannot inject a `prompt` in place of the operator's.
     return {"event": event.name, "body": body} | ({"prompt": webhook.prompt} if webhook.prompt else {})

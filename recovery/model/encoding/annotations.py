@@ -97,12 +97,15 @@ class Reader:
 
 
 def _is_unknown_part(rule: str, value: Any) -> bool:
-    """Return whether a pydantic error is about a field or enum member that newer code may have added."""
+    """Return whether pydantic rejected an unknown field or enum member, which suggests a sender with newer code."""
     return rule in ("extra_forbidden", "unexpected_keyword_argument") or (rule == "enum" and value is not None)
 
 
 def serialize_by_class(value: Any) -> Any:
-    """Convert a value to JSON data with pydantic. If it cannot be converted without loss, return it unchanged."""
+    """Try to convert an object of any class to JSON data, using pydantic's support for that class.
+
+    Return the object unchanged if it could not be restored from the JSON.
+    """
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]
         plain = value if reader is None else reader.dump(value)
@@ -268,9 +271,9 @@ def _new_adapter(annotation: Any) -> Any:
 
 
 def _adapter_with_dates(annotation: Any) -> Any:
-    """Build a substitute for pydantic's `TypeAdapter`, which may not recognize dates while freezegun fakes the clock.
+    """Build a pydantic validator and serializer that work in tests that fake the clock with freezegun.
 
-    Return None if a substitute would not help with this type.
+    In such tests, a normal `TypeAdapter` may not recognize dates. Return None if dates are not the problem.
     """
     import pydantic
     from pydantic_core import SchemaSerializer, SchemaValidator

@@ -15,9 +15,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """A detail that is lost when a value is sent as JSON, although `==` shows no difference.
+    """The warnings for small details that are lost when a value is sent as JSON.
 
-    For example, a datetime keeps its UTC offset but loses its time zone. The enum's values are the warning texts.
+    For example, a datetime loses its time zone but keeps its UTC offset, so it still equals the original.
     """
 
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
@@ -26,10 +26,9 @@ class Loss(Enum):
 
 
 class Change(NamedTuple):
-    """One way in which a value changed when it was converted to JSON and back.
+    """A difference between a value that was sent as JSON and the value that the worker would receive.
 
-    `path` says where, such as `.lines[2].price`. `loss` is set only for a minor change that `==` does not detect, such
-    as a dropped time zone.
+    `path` says where it is, such as `.lines[2].price`. `loss` marks a minor difference, such as a dropped time zone.
     """
 
     path: str
@@ -61,9 +60,9 @@ def first_difference(sent: Any, arrived: Any) -> Change | None:
 
 
 def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
-    """Follow a path such as `["lines", 2]` into a nested value. Return the path as text, and the item found there.
+    """Find the part of a value that a validation error points to, and return `(printable path, part)`.
 
-    Parts of the path that do not exist are skipped.
+    For example, the location `["lines", 2]` in an order gives `(".lines[2]", order.lines[2])`.
     """
     path = ""
     for step in location:
@@ -88,9 +87,9 @@ def field_names(value: Any) -> list[str] | None:
 
 
 def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
-    """Pair up the members of a sent and a received container, as `(path segment, sent, received)` tuples.
+    """Pair each item of a container with its counterpart after a JSON round trip: `("[0]", sent[0], arrived[0])`.
 
-    Return None if the two values are not containers of the same kind and shape.
+    Return None if the items cannot be paired, for example because the lengths differ.
     """
     if (names := field_names(sent)) is not None and type(sent) is type(arrived):
         pairs = [(f".{name}", getattr(sent, name, None), getattr(arrived, name, None)) for name in names]

@@ -34,8 +34,8 @@ def is_model(value: object) -> bool:
 class Conversion:
     """Converts the pydantic models and dataclasses inside a value to plain JSON values.
 
-    Parts that are unsupported or too large are left unchanged, and later validation rejects them. With
-    `must_arrive=True`, InvalidEnvelope is raised if a model cannot be restored exactly from its JSON.
+    Validate the output, because unsupported or oversized parts pass through unchanged. Pass `must_arrive=True` to raise
+    InvalidEnvelope if converting a model would lose data.
     """
 
     def __init__(self, field: str, values_max: int, *, must_arrive: bool = False) -> None:
@@ -97,7 +97,10 @@ class Conversion:
             self._load_rows(member, seen)
 
     def _load_row(self, model: Any) -> None:
-        """Load a model's expired attributes, if it is a SQLAlchemy row. Raises InvalidEnvelope if that fails."""
+        """Reload the attributes that SQLAlchemy has expired on a row, so that the row can be serialized.
+
+        Other objects are ignored. Raises InvalidEnvelope if the reload fails.
+        """
         if not (expired := getattr(getattr(model, "_sa_instance_state", None), "expired_attributes", None)):
             return
         try:
@@ -123,9 +126,9 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """A JSON converter that also accepts any sequence or mapping, non-string keys, and subclasses of basic types.
+    """A lenient JSON converter, which also turns a deque into a list, `{1: "a"}` into `{"1": "a"}`, and so on.
 
-    For example, a deque becomes a list. The receiving function needs a type annotation to get a deque back.
+    A task function gets the original type back only if its parameter is annotated with that type.
     """
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:

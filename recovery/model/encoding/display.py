@@ -31,22 +31,22 @@ _BREAKS: Final = re.compile(r"[ \t-\r\x1c-\x1f\x85\u2028\u2029]+")
 
 
 def printable(line: str) -> str:
-    """Escape the unsafe characters in a text, including line breaks and tabs, so that it prints as a single line."""
+    """Make untrusted text safe to print on one line, by escaping line breaks, tabs and other control characters."""
     return line if line.isascii() and line.isprintable() else _SUSPECT.sub(_escape_match, line)
 
 
 def escape_multiline(text: str) -> str:
-    """Escape the unsafe characters in a text, but keep line breaks and tabs. CRLF line endings become LF."""
+    """Make untrusted text safe to print, keeping its line breaks and tabs. CRLF becomes LF."""
     return re.sub(r"[^\n\t]+", lambda match: printable(match[0]), text.replace("\r\n", "\n"))
 
 
 def one_line(text: str | None) -> str:
-    """Join a text's lines with spaces, and escape unsafe characters."""
+    """Make untrusted text safe to print, joining its lines with spaces."""
     return printable(_BREAKS.sub(" ", text or "").strip(" "))
 
 
 def quoted_text(text: str) -> str:
-    """Quote and escape a text like `repr`, but keep the characters of ordinary writing, such as no-break spaces."""
+    """Quote untrusted text for display. Unlike `repr`, do not escape harmless characters such as no-break spaces."""
     quote = '"' if "'" in text and '"' not in text else "'"
     return quote + printable(text.replace("\\", "\\\\").replace(quote, f"\\{quote}")) + quote
 
@@ -57,7 +57,10 @@ def _escape_match(match: re.Match[str]) -> str:
 
 
 def _is_needed_by_script(match: re.Match[str]) -> bool:
-    """Return whether the matched invisible characters belong in the text, like direction marks in Arabic."""
+    """Return whether invisible characters should stay unescaped because the language needs them.
+
+    For example, Arabic text uses invisible marks to set the writing direction.
+    """
     text = match.string
     (start, end) = match.span()
     if end - start > _INVISIBLE_RUN_MAX:

@@ -11,9 +11,9 @@ from recovery.model.validation import is_text_key
 
 
 def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Yield each field that is in the JSON data `plain`, but is missing from the parsed object `value`.
+    """Yield the fields that were ignored when the JSON data `plain` was parsed into the object `value`.
 
-    Each item is `(name, JSON value, the object that lacks the field)`.
+    For example, if an order has no `coupon` field, parsing `{"coupon": "X"}` gives `("coupon", "X", order)`.
     """
     if getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
@@ -37,7 +37,7 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def restore_dropped_keys(plain: Any, value: Any) -> bool:
-    """Restore the extra keys that were dropped when a `TypedDict` was parsed. Return whether there were any."""
+    """Put back the undeclared keys that pydantic removed while parsing a `TypedDict`. Return True if there were any."""
     dropped = [(name, item, owner) for name, item, owner in dropped_fields(plain, value) if _has_text_keys(owner)]
     for name, item, owner in dropped:
         owner[name] = item

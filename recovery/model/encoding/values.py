@@ -23,9 +23,10 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 def plain_argument(
     value: Any, reader: Reader, name: str, function_name: str, *, passes_mismatches: bool
 ) -> tuple[Any, list[Change]]:
-    """Return an argument as a JSON value, with a list of minor losses to warn about, such as a dropped time zone.
+    """Convert a task function's argument to JSON data, and return `(data, losses)`.
 
-    Raises InvalidEnvelope if the worker could not restore an equal value.
+    `losses` lists minor changes to warn about, such as a dropped time zone. Raises InvalidEnvelope if the worker could
+    not restore an equal value.
     """
     subject = f"The argument {name} of {function_name}"
     # Convert the value like a dataclass field. If that is not valid JSON, pydantic serializes it by its annotation.
@@ -48,9 +49,9 @@ def plain_argument(
 
 
 def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
-    """Return whether `check_arguments="warn"` may send an argument that does not match its type annotation.
+    """Return whether a wrongly typed argument can still reach the task function unchanged, such as "abc" for an `int`.
 
-    The value must survive a JSON round trip unchanged.
+    If so, `check_arguments="warn"` sends it with a warning instead of rejecting it.
     """
     try:
         plain = with_base_types(value)

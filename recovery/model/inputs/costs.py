@@ -47,7 +47,7 @@ class RequestCost:
 
     @property
     def is_spent(self) -> bool:
-        """Whether a budget is set, and the cost has reached it."""
+        """Whether the request has used up its budget. False if it has no budget."""
         return self.budget_usd is not None and (self.usd or 0.0) >= self.budget_usd
 
     def spent_reason(self) -> str:

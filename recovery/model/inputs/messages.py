@@ -124,7 +124,7 @@ class NewMessage(Options):
         return not (self.has_generated_id or self.message_id.startswith(RESERVED_PREFIX))
 
     def place(self) -> dict[str, int | None]:
-        """Return the row numbers of the new task's parent and root tasks (clause 6.1)."""
+        """Return the `parent` and `root` columns, which place the new task in its request's tree (clause 6.1)."""
         if self.parent is None:
             return {"parent": None, "root": None}
         # A retry has the same parent as the task that it retries.
@@ -178,7 +178,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
 
 
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:
-    """Validate and encode one `Message` of a batch. Errors refer to the batch as `field_name`."""
+    """Validate and encode one `Message` from a caller's list. `field_name` is the list's name in error messages."""
     if type(message) is not Message:
         raise InvalidEnvelope(f"{field_name} must contain only Message objects.", field=field_name)
     fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}

@@ -56,9 +56,9 @@ def check_approval_options(person: object, valid_seconds: object) -> None:
 
 
 def question_place(task_id: str, fence: int) -> str:
-    """Return the string from which an approval question's id is derived.
+    """Return the text from which to derive the id of the question "May this task run?".
 
-    The string includes the fence, so each claim that needs approval gets a new question.
+    The text differs for each claim, so that a later claim can ask again.
     """
     # The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
     return f"{task_id}:approval-{fence}:0"

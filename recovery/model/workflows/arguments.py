@@ -32,10 +32,10 @@ def function_name(function: object) -> str:
 
 
 def hash_arguments(call: partial[Any]) -> str:
-    """Hash a function call's arguments. Do this before the call, which may mutate them.
+    """Hash the arguments of a `once` step, so that a replay can tell whether they have changed.
 
-    A SQLAlchemy row can change between runs. If the call uses any rows, the result therefore includes a second hash,
-    which looks only at their tables and primary keys.
+    Call this before the step's function runs, because the function may mutate them. A step that uses SQLAlchemy rows
+    gets a second hash, which identifies each row by table and primary key, so an updated row still matches.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -54,18 +54,18 @@ def hash_arguments(call: partial[Any]) -> str:
 
 
 def hashes_in(arguments: str) -> list[str]:
-    """Split the string from `hash_arguments` into its one or two hashes.
+    """Unpack the string from `hash_arguments` into a list of hashes.
 
-    The first covers the argument values. The optional second identifies SQLAlchemy rows by primary key.
+    There is normally one hash. A step that uses SQLAlchemy rows has a second, which ignores updates to those rows.
     """
     start, *others = arguments.split(HASH_DELIMITER)
     return [start + others[1], others[0]] if len(others) == 2 else [arguments]
 
 
 def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
-    """Pick the two hashes to compare when checking whether a step's arguments have changed.
+    """Return the old and the new hash of a step's arguments, both computed by the same method.
 
-    Prefer the hashes that identify SQLAlchemy rows by primary key, if both `stored` and `current` include one.
+    Where possible, use the method that identifies SQLAlchemy rows by primary key, so that updated rows still match.
     """
     if stored is None:
         return None, hashes_in(current)[0]
@@ -73,7 +73,7 @@ def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
 
 
 def hashes_differ(stored: str | None, current: str | None) -> bool:
-    """Return whether two argument hashes prove that the arguments differ. A missing hash proves nothing."""
+    """Return whether a step's arguments have changed since it was stored. False if either hash is missing."""
     if stored is None or current is None:
         return False
     before, now = comparable(stored, current)
@@ -81,18 +81,15 @@ def hashes_differ(stored: str | None, current: str | None) -> bool:
 
 
 def is_complete(arguments: str | None) -> bool:
-    """Return whether a hash from `hash_arguments` covers all of the function's inputs.
-
-    For example, a hash cannot cover an argument that has no JSON form.
-    """
+    """Return whether all inputs of a `once` step could be hashed. An open file, for example, cannot be."""
     return arguments is not None and not arguments.endswith(INCOMPLETE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CallTarget:
-    """Tells apart `once` steps that have the same arguments, such as `alice.notify()` and `bob.notify()`.
+    """The objects that a `once` step acts on, used to tell `alice.notify()` from `bob.notify()`.
 
-    It compares Python objects by `id()`, so it is valid only during one run of the handler.
+    Objects are compared by `id()`, so the comparison works only within one run of the handler.
     """
 
     code: object

@@ -36,16 +36,16 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 
 def wait_content(payload: dict[str, Any]) -> str:
-    """Return the string that identifies a `wait_for` step in a replay.
-
-    For a step that awaits the event `paid`, this is `PAYLOAD_HASH:paid`.
-    """
+    """Return a fingerprint such as `HASH:paid`, by which a replay recognizes the step `wait_for("paid")`."""
     target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 
 
 def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
-    """Return the task ids of the events that a `wait_for` step awaits. For any other message, the list is empty."""
+    """Return the ids of the events that a `wait_for` step awaits. Events are stored as tasks, so these are task ids.
+
+    Return an empty list if `message` does not represent a `wait_for` step.
+    """
     if message.max_attempts != QUESTION_ATTEMPTS:
         return []
     payload = json.loads(message.payload)

@@ -46,7 +46,7 @@ def check_number(number: int, settings: Limits) -> None:
 
 
 def check_call_count(number: int, count: int, calls_max: int, settings: Limits) -> None:
-    """Raise StepRefused if a step's child tasks would make the workflow exceed the `chain_tasks_max` limit."""
+    """Raise StepRefused if a step starts more child tasks than the `chain_tasks_max` setting leaves room for."""
     if count > calls_max:
         limit = settings.chain_tasks_max
         raise limit_reached(
@@ -76,9 +76,9 @@ def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> N
 
 
 def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
-    """Encode a question or a `wait_for` step as a task that no worker will claim.
+    """Build the placeholder task that stays open until a person answers or an event arrives. No worker runs it.
 
-    `place` identifies the step, so that the same step always gets the same task id.
+    `place` identifies the waiting step, so that a replay gets the same task id.
     """
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
@@ -141,8 +141,8 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
 
 
 def with_step_ids(call: NewMessage, place: str) -> NewMessage:
-    """Return a copy of a child task's message, with ids that are the same in every replay.
+    """Derive a child task's ids from its position in the workflow (`place`), so that a replay creates no duplicate.
 
-    The ids are derived from `place`, a string that identifies the workflow step.
+    Return a copy of the message with those ids.
     """
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

@@ -59,23 +59,23 @@ class WantedStep:
 
     @cached_property
     def contents(self) -> list[str]:
-        """The strings that identify this step in a replay, such as `PAYLOAD_HASH:QUEUE` for each child task."""
+        """The fingerprints by which a replay recognizes this step. Each child task has its own."""
         # This is computed lazily, because encoding takes time and memory.
         return self.read_contents()
 
     def has_targets_of(self, items: Items) -> bool:
-        """Return whether a stored step has the same kind as this step, and the same queues, person or function."""
+        """Return whether this step and a stored one match apart from their data, like two calls to the same queue."""
         return items[0].kind == self.kind and [item.target for item in items] == list(self.targets)
 
     def has_content_of(self, items: Items) -> bool:
-        """Return whether a stored step does the same work as this one, such as sending the same payload to a queue.
+        """Return whether this step matches a stored one, for example by sending the same payload to the same queue.
 
-        For a `once` step, this compares the function name but not the arguments.
+        The arguments of a `once` step are checked separately, by `has_other_arguments`.
         """
         return self.has_targets_of(items) and [item.content for item in items] == self.contents
 
     def has_other_arguments(self, items: Items) -> bool:
-        """Return whether this is a `once` step whose arguments are known to differ from the stored step's."""
+        """Return whether a `once` step's arguments have changed since it was stored. False if that is unknown."""
         return hashes_differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
 
 
@@ -121,7 +121,7 @@ class StoredSteps:
         return items
 
     def reach_end(self) -> None:
-        """Record warnings about the steps that this run unexpectedly skipped. Call this after the handler returns."""
+        """After the handler returns, record warnings about steps that earlier runs took but this run skipped."""
         self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
         self._note_skipped_cleanups()
@@ -132,7 +132,10 @@ class StoredSteps:
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
     def _note_if_incomparable(self, wanted: WantedStep, subject: CallTarget, items: Items) -> None:
-        """Record a warning if two `once` steps look so alike that a replay could mix up their results."""
+        """Record a warning if a replay cannot tell two `once` steps apart, and so might swap their results.
+
+        This happens when they call the same function with inputs that cannot be compared, such as open files.
+        """
         function = (wanted.targets[0], subject.code)
         arguments = wanted.arguments or ""
         for hashed in hashes_in(arguments):
@@ -152,16 +155,16 @@ class StoredSteps:
         return items
 
     def unreached(self) -> list[int]:
-        """Return the numbers of the unnamed steps that have not been replayed yet.
+        """Return the numbers of the stored steps that the replay is still expected to take.
 
-        Named steps do not count, because a newer version of the workflow is allowed to skip them.
+        Steps with a name (`task.named(...)`) are left out, because a workflow may skip them.
         """
         return [number for number in self._ahead if self._name_of(number) is None]
 
     def ahead(self) -> list[int]:
-        """Return the numbers of the stored steps that have not been replayed yet.
+        """Return the numbers of the stored steps that the replay has not reached yet.
 
-        This omits steps with negative numbers, which are saved results from before a manual retry.
+        Old results that a manual retry kept for reuse have negative numbers, and are left out.
         """
         return [number for number in self._ahead if number > 0]
 
@@ -182,7 +185,7 @@ class StoredSteps:
         return number
 
     def _find_renamed(self, wanted: WantedStep) -> int | None:
-        """Match an unnamed step to an identical one that was stored with a name. Return its number, or None.
+        """Find the stored step for a step whose name was removed from the code. Return its number, or None.
 
         This keeps steps from running twice if a deploy adds step names and is then rolled back.
         """
@@ -213,10 +216,10 @@ class StoredSteps:
         return number
 
     def _adopt(self, wanted: WantedStep, name: str) -> int | None:
-        """Match a named step to one that was stored before the workflow's code gave it a name.
+        """Recognize a step that ran before a deploy gave it a name, so that it does not run again.
 
-        Return the stored step's number, or None if the step is new. Raises Mismatch if the next unnamed step in the
-        stored order does different work.
+        Return the stored step's number, or None if the step is new. Raises Mismatch if a different step was stored at
+        this position.
         """
         if (number := next(iter(self._unnamed), None)) is None:
             if (kept := self._find_kept(wanted)) is None:
@@ -247,9 +250,9 @@ class StoredSteps:
                 return
 
     def _find_kept(self, wanted: WantedStep) -> int | None:
-        """Find an unnamed step from before a manual retry whose result `wanted` can reuse.
+        """After a manual retry, check whether the original task has already taken this step, so as to reuse its result.
 
-        Return its number, which is negative for such steps, or None.
+        Return the stored step's number, or None. Only steps that were stored without a name are searched.
         """
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
