@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated, Any, Final
 
 from starlette.responses import Response
@@ -186,6 +186,9 @@ def exchange(
     owner = owner_prefix(context.access) + worker
     request = Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused, resumed=resumed)
     request.waits_for_keys = waits_for_keys
+    for update in updates if waits_for_keys else ():  # A claim in a request does not name its task's key.
+        if (task := context.queue.task(update.claim.task_id)) is not None and task.owner == update.claim.owner:
+            update.claim = replace(update.claim, queue=task.queue, key=task.key)
     exchanged = context.queue.runtime.exchange(request)
     for updated in exchanged.updated:
         if updated.state == LOST:  # Hide the real reason: it reveals the task's state, and a claim can be guessed.
