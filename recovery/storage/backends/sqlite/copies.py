@@ -6,6 +6,7 @@ A plain file copy is not enough, because it would miss the commits that are stil
 from __future__ import annotations
 
 import os
+import sqlite3
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
@@ -21,6 +22,10 @@ from recovery.storage.backends.sqlite.forks import no_fork
 from recovery.storage.disk import sync
 
 TRIES_MAX: Final = 3
+TARGET_DAMAGED: Final = (
+    "The database that you are replacing is damaged. Stop all programs that use it, move its file aside together with "
+    "the -wal and -shm files, and restore again."
+)
 LOCKS_LOST: Final = (
     "This process keeps opening the files of the database, so SQLite loses its locks during the backup. No copy was "
     "made. Stop whatever reads or copies them, or run `recovery backup` in a process of its own."
@@ -57,7 +62,7 @@ def _try_to_copy(driver: Any, file: Path) -> bool:
     try:
         with no_fork():
             locks.begin_read(file)
-            driver.execute("VACUUM INTO ?", (str(file),))
+            _copy(driver, file)
         return not locks.has_lost_locks()
     except Exception:
         if locks.has_lost_locks():  # A mix of old and new pages can look like a corrupt file.
@@ -67,13 +72,30 @@ def _try_to_copy(driver: Any, file: Path) -> bool:
         locks.end_read(file)
 
 
+def _copy(driver: Any, file: Path) -> None:
+    """Copy a connection's database into an empty file."""
+    try:
+        driver.execute("VACUUM INTO ?", (str(file),))  # This leaves out free pages, and notices damage.
+    except driver.OperationalError as error:
+        if _code_of(error) != sqlite3.SQLITE_ERROR:
+            raise
+        # VACUUM cannot recreate a table that uses a SQL function of the application. Copy the pages instead.
+        with closing(type(driver)(str(file))) as copy:
+            driver.backup(copy)
+            copy.execute("PRAGMA journal_mode = DELETE")
+
+
+def _code_of(error: Exception) -> int:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
 def copy_file(url: sa.URL, source: Path, file: Path) -> None:
     """Copy a database that is not in use to a new file."""
     module = module_of(url)
     _create(file)
     with closing(module.connect(_uri(source, "ro"), uri=True)) as connection:
         try:
-            connection.execute("VACUUM INTO ?", (str(file),))
+            _copy(connection, file)
         except module.DatabaseError as error:
             raise Misconfigured("The file is not a SQLite database, or it is damaged.") from error
 
@@ -98,8 +120,10 @@ def replace(url: sa.URL, source: Path, target: Path) -> None:
                 make_durable(connection)
                 prepared.backup(connection)
                 connection.execute("PRAGMA journal_mode = WAL")
-        except module.OperationalError as error:
-            if getattr(error, "sqlite_errorcode", 0) & 0xFF not in (BUSY, LOCKED):
+        except module.DatabaseError as error:
+            if _code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                raise Misconfigured(TARGET_DAMAGED) from error
+            if _code_of(error) not in (BUSY, LOCKED):
                 raise
             is_alone = False
     if is_alone:
