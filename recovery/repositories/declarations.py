@@ -1,10 +1,10 @@
 """Stores the schedules that task functions declare with `cron=` (clause 13.9).
 
 During a rolling deploy, old and new workers may declare different schedules. They cannot tell whose code is newer, so
-they keep overwriting, deleting and recreating each other's schedules. Two rules make this harmless.
+they keep overwriting, deleting and recreating each other's schedules.
 
-First, a schedule that is due sends its task before it is changed. Second, a schedule's state, such as whether it is
-paused, is backed up in the table `schedule_states`. Earlier releases never touch that table.
+No run is lost, because a schedule that is due sends its task before it is changed. A paused schedule stays paused,
+because its state is backed up in `schedule_states`, a table that earlier releases never touch.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LIVE_SECONDS: Final = 150.0
 
 
 class Declaration(NamedTuple):
-    """A schedule that a task function declares with `cron=`: its column values and its former names."""
+    """A schedule that a task function declares with `cron=`, and any names that it had before a rename."""
 
     definition: dict[str, Any]
     former_names: Sequence[str]
@@ -51,7 +51,7 @@ class StateRow(Row):
 
 
 class DeclarationSnapshot(NamedTuple):
-    """All schedules declared with `cron=`, and their saved states, as read at one point in time."""
+    """A snapshot of the stored `cron=` schedules, for comparison with those in a worker's code."""
 
     now: float
     rows: Mapping[str, ScheduleRow]
@@ -74,7 +74,7 @@ class DeclarationSnapshot(NamedTuple):
 
 
 def is_live(row: ScheduleRow | None, now: float) -> bool:
-    """Return whether a worker declared this schedule recently enough for it to count as still in use."""
+    """Return whether a `cron=` schedule is still in use: a recently active worker has it in its code."""
     return row is not None and row.declared_at is not None and now - row.declared_at < LIVE_SECONDS
 
 
@@ -141,7 +141,10 @@ class DeclarationRepository(Repository):
             self._schedules.fire(name)
 
     def retire(self, name: str) -> ScheduleRow | None:
-        """Delete a schedule but save its state, in case a worker declares it again. Return the deleted row or None."""
+        """Delete a `cron=` schedule, and return its row, or None if it does not exist.
+
+        Its state, such as whether it is paused, is saved in case a worker recreates the schedule.
+        """
         self._fire_if_live(name)
         if (row := self._schedules.lock(name)) is not None:
             self._store_state(name, self._current_state(name, row))

@@ -99,11 +99,14 @@ class DeletedRunRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).where(journal.c.ended_at < at).values(ended_at=at))
 
     def deleted_until(self) -> dict[str, float]:
-        """Return when a task last ended in each queue, counting only tasks that were deleted early."""
+        """Return, for each queue, the time up to which its history has gaps because tasks were deleted early."""
         return self._timestamps(DELETED_EARLY)
 
     def delivered_at(self) -> dict[str, float]:
-        """Return roughly when each recipient last received a reply, counting only tasks that were deleted early."""
+        """Return roughly when each recipient last received a reply that has since been deleted early.
+
+        Without this, a recipient whose replies are all deleted would seem never to collect any.
+        """
         return self._timestamps(DELIVERED_TO)
 
     def _timestamps(self, prefix: str) -> dict[str, float]:
@@ -114,7 +117,7 @@ class DeletedRunRepository(Repository):
         return {subject.removeprefix(prefix): at for subject, at in rows}
 
     def minutes(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return how many deleted tasks started in each minute, and how long they ran, by queue and task function."""
+        """Return the count and run times of deleted tasks, with one row per queue, task function and minute."""
         table = self.tables.deleted_runs
         key = (table.c.queue, table.c.minute_at, table.c.function)
         rows = sa.select(
@@ -131,9 +134,9 @@ class DeletedRunRepository(Repository):
         return self.execute(rows.where(table.c.queue.in_(queues), table.c.minute_at >= since).group_by(*key)).all()
 
     def waits(self, queue: str, since: float) -> Sequence[Any]:
-        """Count a queue's deleted tasks, grouped by the minute in which they started and by how long they waited.
+        """Return a histogram of how long a queue's deleted tasks waited for a worker.
 
-        Each row has `minute_at`, `wait_minutes` and `run_count`.
+        Each row says that `run_count` tasks started in the minute `minute_at`, after waiting `wait_minutes`.
         """
         table = self.tables.deleted_runs
         key = (table.c.minute_at, table.c.wait_minutes, table.c.function)
@@ -142,5 +145,5 @@ class DeletedRunRepository(Repository):
 
 
 def _wait(began_at: float, ended_at: float) -> tuple[float, int]:
-    """Return the start of the minute in which a wait ended, and the wait's length in minutes."""
+    """Return the histogram bucket for a task's wait in its queue: `(minute in which it ended, minutes waited)`."""
     return ended_at // MINUTE * MINUTE, max(0, int(ended_at // MINUTE - began_at // MINUTE))

@@ -66,11 +66,14 @@ class EarlyDeletionRow(NumberedRow):
     is_replaced: bool | None
 
     def has_gone_well(self) -> bool:
-        """Return whether the task is done without a warning for the operator, or a debounce has replaced it."""
+        """Return whether the task's outcome needs nobody's attention, so that the task may be deleted early.
+
+        That applies to tasks that succeeded without a warning, and to tasks that `if_open="debounce"` replaced.
+        """
         return (self.state == states.DONE and not self.has_warning) or bool(self.keep and self.is_replaced)
 
     def is_part_of_caller(self) -> bool:
-        """Return whether this task only stands for a workflow step: asking a question, or waiting for an event.
+        """Return whether this task represents a workflow's question or its wait for an event.
 
         Such a task is deleted together with its workflow.
         """
@@ -80,9 +83,9 @@ class EarlyDeletionRow(NumberedRow):
         return self.recipient is not None and self.reply_state != states.SENT
 
     def kept_until(self) -> float:
-        """Return the time from which the task's `keep` option allows it to be deleted.
+        """Return the earliest time at which the `keep` option may delete this task.
 
-        The result is infinity if the task is still open or does not have that option.
+        Return infinity if the task is still open or was sent without `keep`.
         """
         if self.keep is None or self.has_own_id is None or self.ended_at is None:
             return math.inf
@@ -107,7 +110,7 @@ class DeletableBatch(NamedTuple):
 
 
 def deletion_row(number: int, message: NewMessage, now: float, *, is_replaced: bool) -> dict[str, Any]:
-    """Build the `task_deletions` row for a new task with the `keep` option. The row says when to try deleting it."""
+    """Build the row that schedules a new task for early deletion, as its `keep` option asks."""
     # A debounce can cancel a task with a key before it becomes claimable, so such a task could end right now.
     earliest_end = message.times(now)[0] if message.key is None else now
     check_at = earliest_end + (message.keep or 0.0)
@@ -129,14 +132,13 @@ class EarlyDeletionRepository(Repository):
         self._update(numbers, is_replaced=True)
 
     def has_due(self) -> bool:
-        """Return whether `find_due()` has any tasks to check. True does not guarantee that one can be deleted."""
+        """Return whether any task may be ready for early deletion. This is a cheap check that takes no locks."""
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
     def find_due(self, after: Position) -> DeletableBatch:
-        """Return the next batch of tasks whose `keep` period has expired, for the caller to delete.
+        """Return the next batch of tasks to delete because their `keep` period has expired.
 
-        Tasks that cannot be deleted yet are scheduled for another check. Tasks that `keep` never deletes, such as
-        failed ones, are not checked again.
+        For tasks that cannot be deleted yet, this also decides whether and when to check again.
         """
         now = float(self.execute(sa.select(NOW)).scalar_one())
         page = [Position(*row) for row in self.execute(_lock_due(self.tables), until=now, **after._asdict())]
@@ -175,9 +177,9 @@ class EarlyDeletionRepository(Repository):
         return DeletableBatch(list(deletable.values()), page[-1] if is_full else None)
 
     def held_by_reply(self) -> tuple[str, str] | None:
-        """Find a task that is long overdue for deletion because its reply has not been delivered.
+        """Find a task whose early deletion has long been held up by an undelivered reply.
 
-        Only tasks with the `keep` option are checked. Return `(queue, recipient)`, or None if there is no such task.
+        Return its `(queue, recipient)` for a warning to the operator, or None if there is no such task.
         """
         tasks = self.tables.tasks
         outbox = self.tables.outbox
@@ -195,7 +197,7 @@ class EarlyDeletionRepository(Repository):
         return None if row is None else (row.queue, row.recipient)
 
     def _shortened(self, page: list[Position]) -> list[Position]:
-        """Truncate a batch of tasks if they have too many descendants to delete in one short transaction."""
+        """Shorten a batch of tasks, so that deleting them with all their descendants does not take too long."""
         if len(page) < 2:
             return page
         root = self.tables.inbox.c.root
@@ -211,9 +213,9 @@ class EarlyDeletionRepository(Repository):
         return page
 
     def _lock_requests(self, rows: Sequence[EarlyDeletionRow]) -> dict[int, list[EarlyDeletionRow]]:
-        """Lock and return the task trees that contain these tasks, keyed by the root task's number.
+        """Lock every task in the requests that these tasks belong to. Return `{root task number: tasks}`.
 
-        A tree is left out if any task in it is still open or cannot be locked.
+        A request is left out if any of its tasks is still open or cannot be locked.
         """
         roots = sorted({row.root or row.number for row in rows})
         ended = [request for request in self._read_requests(roots) if all(row.ended_at is not None for row in request)]
@@ -282,13 +284,13 @@ def _deletable_tasks(request: Sequence[EarlyDeletionRow], now: float) -> list[Ea
 
 
 def _rounded_up(at: float) -> float:
-    """Round a timestamp up to a multiple of ten seconds, so that many rows can share one UPDATE."""
+    """Round a time up to a multiple of 10 s, so that one UPDATE can reschedule many deletions to the same time."""
     return math.ceil(at / 10) * 10.0
 
 
 @cache
 def _lock_due(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks the next batch of `task_deletions` rows that are due to be checked."""
+    """Build the query that locks the next batch of scheduled deletions whose time has come."""
     deletions = tables.deletions
     order = (deletions.c.check_at, deletions.c.number)
     after = sa.tuple_(sa.bindparam("check_at", type_=sa.Double), sa.bindparam("number", type_=sa.BigInteger))

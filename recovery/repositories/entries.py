@@ -135,7 +135,7 @@ class JournalEntryRepository(Repository):
     ) -> None:
         """Record in the journal that an attempt has ended for each of these tasks or replies.
 
-        `rows` must have been read before the attempts ended.
+        The attempt's details are copied from `rows`, so pass the rows as they were before it ended.
         """
         self.add_each(subject, [(row, reason, kind) for row in rows], ended_at=ended_at)
 
@@ -189,7 +189,10 @@ class JournalEntryRepository(Repository):
             self.backend.insert(self.connection, insert, entries)
 
     def reset_chain_limits(self, retries: Iterable[StoredTaskRow]) -> None:
-        """Let retried tasks create child tasks again, by restarting the count for the `chain_tasks_max` limit."""
+        """Let these retries create child tasks, even if their request had reached its size limit.
+
+        The count towards that limit, `chain_tasks_max`, starts over.
+        """
         unused = {"attempt": 0, "owner": "", "reason": ""}
         entries = [
             {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
@@ -198,9 +201,9 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, [entry | unused for entry in entries])
 
     def was_upgraded_within(self, seconds: float) -> bool:
-        """Return whether the database was upgraded from this library's first release in the last `seconds` seconds.
+        """Return whether the database was upgraded from this library's first release within the last `seconds`.
 
-        For data from that release, the retention period starts at the upgrade.
+        Old tasks are not deleted until a full retention period has passed since that upgrade.
         """
         journal = self.tables.journal
         upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
@@ -222,9 +225,9 @@ class JournalEntryRepository(Repository):
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Build a subquery that reads the time of a task's first claim from the journal.
+    """Build a subquery for when a task was first claimed, according to the journal.
 
-    It is NULL if the first run is still going or ended the task, because such a run has no journal entry.
+    It is NULL for a task that never had to run again, because the journal records only earlier runs.
     """
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
@@ -232,7 +235,10 @@ def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
 
 
 def longest_earlier_run(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Build a subquery for the longest time that a workflow has run before one of its waits, in seconds."""
+    """Build a subquery for the duration of a workflow's longest earlier run, in seconds.
+
+    A run lasts from a claim until the workflow next waits or sleeps.
+    """
     journal = tables.journal
     is_wait = (journal.c.kind == Kind.SUSPENDED.value) | (journal.c.kind == Kind.SLEPT.value)
     longest = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at))

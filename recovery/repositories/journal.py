@@ -158,7 +158,7 @@ def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntry
 
 
 def _with_wakes(changes: Sequence[Transition], row: StoredTaskRow, calls: Sequence[Call]) -> Iterator[Transition]:
-    """Yield a task's state changes, adding a change from suspended to pending wherever the task was woken."""
+    """Yield a workflow's state changes, filling in each wake-up (from `suspended` to `pending`)."""
     # The journal does not record wake-ups, so use the time at which the task's last call ended.
     ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
     was_woken = False

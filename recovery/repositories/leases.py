@@ -54,10 +54,9 @@ class Requeue(NamedTuple, Generic[_State]):
     values: Mapping[str, Any]
 
     def keeps_error(self) -> bool:
-        """Return whether the task keeps the `last_error` of its previous attempt.
+        """Return whether to leave the task's `last_error` as it is when the task becomes pending again.
 
-        A worker releases a task without running it if its function is paused or unknown. That must not hide a real
-        error.
+        A reason for not running the task, such as "unknown function", must not overwrite an earlier attempt's error.
         """
         return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
 
@@ -83,7 +82,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     @abstractmethod
     def topic_of(self, row: _State) -> str:
-        """Return the name of the signal that wakes the workers or dispatchers that can claim this row."""
+        """Return the topic on which idle workers or dispatchers listen for this task or reply to become claimable."""
 
     def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, _Named]:
         """Lock the tasks or replies with these task ids, and return their rows by task id."""
@@ -123,9 +122,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Lock and return the next items for a dispatcher to deliver, such as replies.
+        """Lock and return the next replies or question notifications for a dispatcher to deliver.
 
-        Items whose lease has expired are first passed to `update_overdue`, so that they can be delivered again.
+        Deliveries whose lease has expired are first passed to the callback `update_overdue`, so that they can be
+        attempted again.
         """
 
         # `claimable` comes from `claimable_rows`. It is run once for each item of `parameter_sets`.
@@ -146,10 +146,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return lock(even_if_overdue=True)
 
     def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> bool:
-        """Lock up to 100 overdue tasks or replies, and call `update_overdue` on them. Return whether more may remain.
+        """Lock up to 100 tasks or replies whose lease or deadline has expired, and pass them to `update_overdue`.
 
-        Overdue means that the lease or deadline has expired. A database error rolls back only this call, and is
-        ignored.
+        Return whether more may remain. This cleanup is best-effort: after a database error, it is rolled back and the
+        transaction continues.
         """
         rows: list[_State] = []
         try:
@@ -258,7 +258,10 @@ def has_overdue(
 
 
 def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnElement[Any]) -> list[sa.Select[Any]]:
-    """Build the queries that select tasks or replies with an expired lease or deadline, one query per index."""
+    """Build the queries that together find all tasks or replies with an expired lease or deadline.
+
+    The queries are separate so that each can use its own index.
+    """
     rows = sa.select(*columns).correlate(None)
     queries = [rows.where(is_overdue(table, open_states)).order_by(overdue_at(table))]
     if "deadline" in table.c:
@@ -291,10 +294,10 @@ def claimable_rows(
     has_bookmark: bool = False,
     columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Build a subquery that locks the next replies or notifications to deliver.
+    """Build a subquery that locks the next replies or question notifications to deliver.
 
-    It returns no rows while any lease has expired, so that the caller cleans up those deliveries first. The bind
-    parameter `even_if_overdue` turns this check off.
+    Deliveries whose lease has expired should be requeued first, so the subquery returns nothing while there are any.
+    The bind parameter `even_if_overdue` turns this check off.
     """
     rows = sa.select(*table.c, *columns).where(in_state(table, states.PENDING), *conditions)
     rows = rows.order_by(*order, table.c.number)

@@ -1,10 +1,8 @@
-"""Queue limits: the concurrency limit, the rate limit, and holds (temporary stops that a handler requests).
+"""Queue limits: the concurrency limit, the rate limit, and holds (temporary stops that a handler asks for).
 
-Before claiming tasks, a worker locks the queue's limits, with a short timeout. It then counts the running tasks in a
-separate statement.
-
-Tasks claimed under a concurrency limit are recorded in a table, whose rows the code calls slots. Only the rows of
-running tasks count, so nothing has to be released, even after a crash.
+To enforce a concurrency limit, a worker locks the queue's limits, and then counts the running tasks in a separate
+statement. Each task that it claims gets a row in a table. This module calls those rows slots, but they are not a
+worker's slots. A row counts only while its task is running, so nothing has to be released, even after a crash.
 """
 
 from __future__ import annotations
@@ -152,9 +150,10 @@ class LimitRepository(Repository):
         return {row.queue: row for row in self.fetch(LimitRow, wanted, **among_parameter("queues", list(queues)))}
 
     def lock_for_starts(self, queues: Collection[str]) -> dict[str, LimitRow | None]:
-        """Lock the limits of these queues before claiming tasks, and return the limits by queue name.
+        """Lock the limits of these queues, so that workers that claim at the same time cannot exceed them.
 
-        A queue maps to None if it may not start any task now. Queues without limits are omitted.
+        Return the limits by queue name, with None for a queue that may not start a task now. Queues without limits are
+        omitted.
         """
         rows = self.of_queues(queues)
         locked = self._lock([queue for queue, row in rows.items() if row.starts()])
@@ -179,9 +178,9 @@ class LimitRepository(Repository):
                 self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
-        """Count a task as running again, so that its worker can continue after the lease has expired.
+        """Count a task against its queue's concurrency limit again, when its worker continues after an expired lease.
 
-        Return False if the queue is at its concurrency limit, or if locking the queue's limits times out.
+        Return False if the limit is reached, or could not be locked in time.
         """
         limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
         if limit is None or limit.running_max is None:

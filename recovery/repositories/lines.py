@@ -80,9 +80,9 @@ class LineRepository(Repository):
     """
 
     def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, InitialState]:
-        """Return the initial state of each new task by task number: `pending`, `blocked` or `cancelled`.
+        """Decide whether each new task with a key starts as `pending`, `blocked` or `cancelled`.
 
-        A pending task now holds its key. This is recorded in the database and in `holders`.
+        Return the states by task number. Tasks that get their key are recorded in the database and in `holders`.
         """
         before = dict(holders)
         starts: dict[int, InitialState] = {}
@@ -141,9 +141,9 @@ class LineRepository(Repository):
         return starts
 
     def _lock_blocked(self, modes: set[str | None], parameters: dict[str, Any]) -> list[OpenRow]:
-        """Lock and return the blocked tasks that new messages may replace or duplicate.
+        """Lock and return the waiting tasks that could be replaced by new messages, or make those messages redundant.
 
-        `modes` contains the messages' `if_open` options.
+        `modes` has the `if_open` options of the new messages, which determine how many tasks must be read.
         """
         if modes <= {None}:
             return []
@@ -156,9 +156,9 @@ class LineRepository(Repository):
         return rows
 
     def _try_to_replace(self, holder: OpenTask, message: NewMessage, now: float) -> bool:
-        """Return whether a newer message may replace the task that holds its key. If so, lock the task.
+        """Try to lock the task that holds a key, so that a newer message with `if_open="debounce"` can replace it.
 
-        This is used for `if_open="debounce"`, which never replaces a retry or a task that has started.
+        Return False if the task must stay, for example because it has started or is a retry.
         """
         if holder.burst_at is not None and now > holder.burst_at + DEBOUNCE_DELAYS_MAX * message.delay:
             # The maximum delay has passed. Concurrent senders could otherwise keep the holder locked, so that every
@@ -179,7 +179,10 @@ class LineRepository(Repository):
 def _skip_reason(
     message: NewMessage, holder: OpenTask | None, blocked: dict[int, OpenTask], ending_id: str | None
 ) -> str | None:
-    """Return the reason for skipping a new message under `if_open="unique"` or `"skip"`, or None to keep it."""
+    """Return why a new message is skipped in favor of an open task with the same key, or None if it should run.
+
+    This applies only to messages sent with `if_open="unique"` or `if_open="skip"`.
+    """
     # `ending_id` identifies a task that is finishing in this transaction, which does not count as open.
     if message.if_open == UNIQUE:
         if message.parent and message.message_id.startswith(THEN_PREFIX):
@@ -194,7 +197,7 @@ def _skip_reason(
 
 
 def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[OpenTask]:
-    """Return the blocked tasks that a new message cancels because its `if_open` is "replace" or "debounce"."""
+    """Return the waiting tasks to cancel in favor of a new message with the same key, as its `if_open` option asks."""
     if message.if_open not in (REPLACE, DEBOUNCE):
         return []
     # A debounce does not cancel a retry, because the retry continues work that has already begun.
@@ -202,7 +205,7 @@ def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[Open
 
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
-    """Return the columns needed to build an `OpenRow` and to filter by sender. The caller adds `number`."""
+    """Return the columns to select for an open task: its sender, then the fields of `OpenRow` except `number`."""
     tasks = tables.tasks
     inbox = tables.inbox
     ids = (

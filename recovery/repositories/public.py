@@ -51,9 +51,10 @@ class Units:
         return Unit(connection, self.settings)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
-        """Call `work` to write one item, and return that item's result.
+        """Write one item, such as a message, and return its result.
 
-        `work` takes a list, because items from concurrent threads may be combined into one transaction.
+        Items from concurrent threads may share a transaction, so the callback `work` must write a list of items and
+        return a list of results.
         """
         if self._groups is None:
             # `searches=False` means that the function needs no index lookups. In a caller's transaction, this saves the
@@ -90,7 +91,7 @@ def _write_one(call: _Call[T, R]) -> R:
 
 
 def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
-    """Run several concurrent write operations as one batch, in a single transaction."""
+    """Write the items that several threads have submitted, such as messages, in a single transaction."""
     # Use the first call's settings for all. They differ only in the principal, which was already applied when the items
     # were validated.
     (units, work, _) = calls[0]
@@ -128,9 +129,9 @@ class PublicRepository:
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
-    """Create a public repository for a `Queue` or a `Receiver`.
+    """Create a public repository for a `Queue` or `Receiver` object, which manages transactions through `units`.
 
-    The repository gets its transactions from `units`, instead of joining the application's transaction.
+    The normal constructor would join the application's transaction instead.
     """
     repository = kind.__new__(kind)
     repository.settings = units.settings

@@ -68,7 +68,11 @@ def _readiness(row: Any) -> Readiness:
 def _next_and_first(
     table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
 ) -> list[sa.ScalarSelect[float]]:
-    """Build two subqueries on pending rows: the next `available_at` in the future, and the earliest one overall."""
+    """Build two subqueries that tell a poller when pending tasks or replies can be claimed.
+
+    The first says when the next delayed one becomes claimable. The second gives the earliest `available_at` of all,
+    which is in the past if one is claimable already.
+    """
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
     first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]

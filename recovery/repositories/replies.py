@@ -100,9 +100,9 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
 
 class DeliveryRepository(Repository):
-    """Manages delivery attempts: extends their leases, stores their outcomes, and restarts abandoned deliveries.
+    """Renews the leases of deliveries, stores their outcomes, and restarts deliveries that were given up on.
 
-    It is used both for replies and for the notifications that tell a person about a question.
+    A delivery carries either a reply or a notification that tells a person about a question.
     """
 
     def __init__(self, leases: ReplyLeases) -> None:
@@ -291,7 +291,7 @@ class ReplyRepository(Repository):
         return self.leases.overdue_ids()
 
     def update_if_overdue(self, task_id: str) -> bool:
-        """End the delivery attempt for a task's reply if its lease has expired. Return True if it was ended."""
+        """If a dispatcher's lease on this task's reply has expired, record a failed delivery and return True."""
         rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
         self.deliveries.update_overdue(rows)
         return bool(rows)
@@ -368,7 +368,7 @@ class ReplyRepository(Repository):
 
 
 def _recipient_parameters(names: Sequence[str] | None) -> list[dict[str, str]]:
-    """Return one dict of query parameters per recipient. For None (all recipients), return one empty dict."""
+    """Return the bind parameters for running a query once per recipient, or once unfiltered if `names` is None."""
     return [{}] if names is None else [{"recipient": name} for name in names]
 
 
@@ -401,9 +401,9 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
 
 @cache
 def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
-    """Build the query that finds the next recipient with a pending reply, in order of name.
+    """Build the query that steps through the recipients of pending replies in order of name, one at a time.
 
-    The query also reports whether that recipient has a reply that can be delivered now.
+    It returns the first recipient after `:last`, and whether one of their replies can be delivered now.
     """
     later = outbox.c.recipient > sa.bindparam("last", type_=sa.Text)
     rows = sa.select(outbox.c.recipient, (outbox.c.available_at <= NOW_ONCE).label("is_ready"))

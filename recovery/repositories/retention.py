@@ -110,7 +110,7 @@ class RetentionRepository(Repository):
         return set(self.execute(_roots_among(self.tables.inbox, is_one=len(roots) == 1), **numbers).scalars())
 
     def _old_chain(self, first: ChainRow, until: float) -> list[ChainRow]:
-        """Return a root task and all its descendants if they all ended by the cutoff time, or else an empty list."""
+        """Return all tasks of a request if it is old enough to delete, or else `[]`. All must have ended by `until`."""
         chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
         retryable = [row.task_id for row in chain[1:] if row.state != states.DONE]
         # The lock prevents new retries. Read the chain again to see any that were created before it.

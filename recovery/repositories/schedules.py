@@ -159,10 +159,9 @@ class ScheduleRepository(Repository):
         return [row for row in self.upcoming(now) if row.next_at <= now]
 
     def upcoming(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the schedules to watch during the current minute, leaving out paused ones.
+        """Return the unpaused schedules that may have to send a task during the current minute.
 
-        A cron schedule is included if it is due. An interval schedule is always included, because it can become due at
-        any second.
+        These are the cron schedules that are due, and all interval schedules, which can become due at any second.
         """
         table = self.tables.schedules
         rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
@@ -263,7 +262,7 @@ def _next_at(table: sa.Table) -> sa.Label[float]:
 
 
 def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a schedule's name starts with `cron:`, the prefix that task functions use."""
+    """Build the SQL condition that a schedule is named like those that task functions declare: `cron:...`."""
     return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
 
 
@@ -280,7 +279,7 @@ def _is_ahead(row: ScheduleRow, now: float) -> bool:
 
 
 def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
-    """Return the column values that cut off a schedule's history at `now`, for use after the clock was set back."""
+    """Return column values that remove future times from a schedule's history, after the clock was set back."""
     # If those times stayed, a starting worker would plan the next run after them.
     columns: dict[str, Any] = {"skips": json.dumps([astuple(skip) for skip in _skips(row) if skip.last_at <= now])}
     if row.last_at is not None and row.last_at > now:

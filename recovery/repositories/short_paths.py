@@ -37,9 +37,9 @@ ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
 
 
 class Completion(NamedTuple):
-    """A claim and its JSON result, for finishing the task with a single SQL statement.
+    """A successful task's claim and JSON result, ready to be stored with a single SQL statement.
 
-    Check the claim with `may_end()` first.
+    Use it only for claims that `may_end()` accepts.
     """
 
     claim: Claim
@@ -74,7 +74,7 @@ def may_end(claim: Claim) -> bool:
 
 
 def have_distinct_tasks(claims: Iterable[Claim]) -> bool:
-    """Return whether all claims are for different tasks, so that they can be processed in any order."""
+    """Return whether no two of these claims are for the same task."""
     task_ids = [str(claim.task_id) for claim in claims]
     return len(set(task_ids)) == len(task_ids)
 
@@ -99,8 +99,8 @@ class ShortPaths(Repository):
     def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
         """Store a message and its task in one SQL statement. Return None if the message is a duplicate.
 
-        If the result has `has_task=False`, only the message was stored, and the caller must create the task. This is
-        rare: an example is a task that would expire before its start time.
+        An unusual task, such as one that would expire before it starts, is left for the caller to create. The returned
+        row then has `has_task=False`.
         """
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
@@ -118,7 +118,7 @@ class ShortPaths(Repository):
     def finish_for_caller(self, end: Completion) -> bool:
         """Try to mark a task as done with one SQL statement, in the application's transaction.
 
-        Check the claim with `may_end()` first. A result of False means that nothing was changed.
+        Return False if nothing was changed. Use this only for claims that `may_end()` accepts.
         """
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
@@ -143,10 +143,10 @@ class ShortPaths(Repository):
         return {ends[place - 1].claim.task_id for place in places}
 
     def claim(self, owner: str, search: Search, ends: Sequence[Completion] = ()) -> SearchResult | None:
-        """Find claimable tasks and, if possible, claim them in the same SQL statement.
+        """Mark the tasks in `ends` as done and claim new tasks, all in one SQL statement.
 
-        The statement also marks the tasks in `ends` as done. If that fails for any task, nothing is changed and the
-        result is None.
+        If any task in `ends` cannot be marked, change nothing and return None. In unusual cases the new tasks are only
+        locked, and the caller must claim them.
         """
         # The tasks are only locked, not claimed, if one of them has a budget or if the search needs another query.
         statement = claim_statement(self.tables, search.form(), has_ends=bool(ends))
@@ -224,10 +224,10 @@ def _send(
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
-    """Build a CTE that locks the tasks to be finished, if their claims are valid (clause 4.1).
+    """Build a CTE that locks the tasks to be marked as done, if their claims are valid (clause 4.1).
 
-    It skips tasks that have a key or were called by a workflow. Another task may be waiting for those, and waking it
-    takes more than one statement.
+    It skips tasks that have a key or were called by a workflow. Finishing those may have to wake another task, which
+    takes a second statement.
     """
     inbox = tables.inbox
     task = tables.tasks.alias("e")
@@ -293,10 +293,10 @@ def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) ->
 
 @cache
 def claim_statement(tables: Tables, form: QueryVariant, *, has_ends: bool) -> sa.Executable:
-    """Build one SQL statement that finds and claims tasks.
+    """Build one SQL statement that claims tasks and, with `has_ends=True`, marks completed ones as done.
 
-    With `has_ends=True`, it also marks the worker's completed tasks as done. An empty result always means that one of
-    them could not be marked, and that nothing was changed.
+    The statement returns a status row even if there is nothing to claim. If a completed task cannot be marked, it
+    changes nothing and returns no rows.
     """
     tasks = tables.tasks
     search: Any = claimable_tasks(tables, "postgresql", form)

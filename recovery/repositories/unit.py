@@ -40,6 +40,6 @@ class Unit:
         return self.backend.own_settings(self.connection, Caller(), by_index=begin is None or not begin.by_index)
 
     def announce(self, topic: str) -> None:
-        """Wake the threads that are waiting on a topic, such as a queue, once this transaction commits."""
+        """Once this transaction commits, wake the threads that wait for `topic`, such as new tasks in a queue."""
         if self.settings.clock is None:
             topics.add_changed(self.connection, topic)

@@ -94,7 +94,10 @@ class WebhookRepository(Repository):
         return None if row is None else _webhook(row, secret=row.secret)
 
     def all(self) -> list[Webhook]:
-        """Return all webhooks, sorted by name. Each includes its recently refused deliveries, but not its secret."""
+        """Return all incoming webhooks, sorted by name and without their secrets.
+
+        Each includes the HTTP requests that it recently refused.
+        """
         webhooks = self.tables.webhooks
         refusals = self.refusals()
         rows = self.fetch(WebhookRow, sa.select(webhooks.c.name, webhooks.c.options).order_by(webhooks.c.name))
@@ -142,7 +145,10 @@ class WebhookRepository(Repository):
         return ack
 
     def _emit(self, webhook: Webhook, event: Event) -> Ack:
-        """Store an incoming webhook delivery as an event, or report a duplicate if the event already exists."""
+        """Turn an incoming HTTP request into an event that workflows can wait for.
+
+        If the event already exists, report a duplicate.
+        """
         assert webhook.emit is not None
         name = text_key_of(webhook.emit, event.body, "emit")
         message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
@@ -168,7 +174,7 @@ class WebhookRepository(Repository):
         self.replace_row(self.tables.webhook_digests, "number", row)
 
     def _id_by_digest(self, digest: str) -> str | None:
-        """Look up a webhook delivery by its hash. Return the id of the task or event that it created, or None."""
+        """Given the hash of an incoming HTTP request, return the id of the task or event that it created, or None."""
         digests = self.tables.webhook_digests
         inbox = self.tables.inbox
         stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
@@ -181,9 +187,9 @@ class WebhookRepository(Repository):
         return task is not None or self._id_by_digest(_emitter_digest(name, delivery_id)) is not None
 
     def note_refusal(self, name: str, delivery_id: str, reason: str, *, unless_stored: bool, share: float = 1) -> None:
-        """Record why a webhook refused a correctly signed HTTP request. The number of records is capped.
+        """Record why an incoming webhook refused a correctly signed HTTP request, for an operator to see.
 
-        With `unless_stored=True`, duplicates of an accepted request are not recorded.
+        The number of records is capped. `unless_stored=True` skips duplicates of an accepted HTTP request.
         """
         refusals = self.tables.webhook_refusals
         delivery_id = safe_text(delivery_id, KEY_BYTES_MAX)
@@ -197,9 +203,9 @@ class WebhookRepository(Repository):
             self.execute(sa.insert(refusals).values(row))
 
     def note_possible_replay(self, name: str, delivery_id: str, reason: str) -> None:
-        """Record that a webhook refused an HTTP request because its timestamp suggests a replay attack.
+        """Record that an incoming webhook refused an HTTP request whose timestamp suggests a replay attack.
 
-        Nothing is recorded if the webhook already knows this `delivery_id`.
+        Do nothing if this `delivery_id` was already accepted or recently refused.
         """
         # A replay must not change an existing record or extend its lifetime.
         refusals = self.tables.webhook_refusals
@@ -228,7 +234,7 @@ class WebhookRepository(Repository):
 
 
 def _emitter_digest(name: str, delivery_id: str) -> str:
-    """Return the hash that links an event to the webhook call that emitted it."""
+    """Hash the id of an incoming HTTP request, so that the event it emitted can be looked up later."""
     # A task needs no such hash, because its id is derived from the delivery id.
     return content_hash(f"{name}/emitted/{delivery_id}")
 

@@ -30,9 +30,9 @@ class BudgetRepository(Repository):
     """Stores the costs of tasks, and sums them for each request (a root task and its descendants)."""
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:
-        """Store the costs that workers reported, even if their claims are no longer valid.
+        """Store what task runs have cost, in US dollars. A cost counts even if the worker has since lost its claim.
 
-        If one run of a task is reported twice, the higher cost is kept.
+        If a run is reported twice, the higher cost is kept.
         """
         table = self.tables.costs
         insert = self.backend.insert_new(self.tables.costs, "root", "run")
@@ -62,7 +62,7 @@ class BudgetRepository(Repository):
         return {root: RequestCost(*costs.get(root, (None, 0)), budget_usd) for root, budget_usd in budgets.items()}
 
     def spent_reasons(self, budgets: Mapping[int, float | None]) -> dict[int, str]:
-        """Return a failure message for each given root task whose cost budget is spent, keyed by task number."""
+        """Find the requests that have spent their cost budget. Return `{root task number: failure message}`."""
         return {root: cost.spent_reason() for root, cost in self.of_requests(budgets).items() if cost.is_spent}
 
     def set_budget(self, roots: Sequence[int], budget_usd: float) -> None:
@@ -90,7 +90,10 @@ def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
 
 
 def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
-    """Build two columns for an inbox query: a task's total cost, and how many of its runs have no known cost."""
+    """Build two SQL columns: a task's total cost in US dollars, and how many of its runs have an unknown cost.
+
+    Use them in a query on the inbox table.
+    """
     costs = tables.costs
     inbox = tables.inbox
     is_same_task = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)
@@ -113,7 +116,7 @@ def _requests(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
 
 @cache
 def _claimed_task(tables: Tables) -> sa.Select[Any]:
-    """Build the query that finds a task by id, but only if the given worker has claimed it at some point."""
+    """Build the query that finds the task for a cost report, if the reporting worker has ever claimed it."""
     inbox = tables.inbox
     tasks = tables.tasks
     journal = tables.journal

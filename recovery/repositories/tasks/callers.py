@@ -37,7 +37,10 @@ class CallerRepository(Repository):
                 self.unit.announce(topics.of_queue(queue))
 
     def wake_deferred(self) -> None:
-        """Wake, in one batch, the workflows whose wake-up was postponed earlier in this transaction."""
+        """Wake the workflows whose child tasks ended earlier in this transaction with `defer_wakes=True`.
+
+        Waking them together, after all the children are locked, avoids a deadlock.
+        """
         self.wake(self.unit.callers_to_wake)
         self.unit.callers_to_wake.clear()
 

@@ -65,18 +65,18 @@ class CancellationRepository(Repository):
         return next(iter(self.endings.cancel_rows(rows, name, why)), None)
 
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
-        """Cancel the open child tasks of workflows that have ended.
+        """Cancel the open child tasks of workflows that have ended, one level deep.
 
-        Return the numbers of the children that were suspended workflows themselves. Call this again for those.
+        Return the task numbers to pass in for the next level: the children that were suspended workflows themselves.
         """
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
         return [row.number for row in rows if row.state == states.SUSPENDED]
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
-        """Cancel a task and its descendants. Return how many were cancelled, or None if none was open.
+        """Cancel a task and its descendants. Return how many were cancelled, or None if all had already ended.
 
-        Running tasks may create more children meanwhile, so repeat the call until it returns None (not just 0).
+        Running tasks may create more children meanwhile, so repeat the call until it returns None.
         """
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
@@ -85,7 +85,7 @@ class CancellationRepository(Repository):
         return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
 
     def _open_descendants(self, task_id: str) -> list[int]:
-        """Return the numbers of all open tasks in a task's tree: the original, its retries and their descendants."""
+        """Return the numbers of the open tasks to cancel: the original task, its retries, and their descendants."""
         first = self.lookups.stored(task_id)
         if first is None:
             return []

@@ -103,7 +103,7 @@ class Search(NamedTuple):
         return QueryVariant(len(self.queues) == 1, bool(self.start), self.applies_limits)
 
     def parameters(self) -> dict[str, Any]:
-        """Return the bind parameters for the first run of the claim query."""
+        """Return the bind parameters that search for claimable tasks, starting at the highest priority."""
         wanted = {**among_parameter("queues", self.queues), "limit": self.limit, "with_isolated": self.with_isolated}
         return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
@@ -121,7 +121,10 @@ class QueueRow(Row):
 
 
 class SearchResult(NamedTuple):
-    """The tasks that the claim query locked, and hints on where to look for more if it found too few."""
+    """The claimable tasks that a query found and locked.
+
+    If there are fewer than the worker wanted, the other fields say what to try next, such as a lower priority.
+    """
 
     rows: list[SearchRow]
     lease_until: float | None = None
@@ -214,9 +217,9 @@ def queue_summaries(tables: Tables) -> sa.Executable:
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Build a query that checks whether `tasks_in_time()` would have too many tasks to read.
+    """Build a query that returns a row if over 1,000 pending or running tasks have no expired lease or deadline.
 
-    It returns a row if more than 1,000 tasks are pending or running, not counting overdue ones.
+    `tasks_in_time()` reads all such tasks, so it is used only when there are few.
     """
     tasks = tables.tasks
     return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
@@ -224,7 +227,10 @@ def has_many_in_time(tables: Tables) -> sa.Executable:
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Build a query that locks claimable tasks without having to read past a large backlog of expired ones."""
+    """Build an alternative query for locking claimable tasks, for use when many tasks have missed their deadline.
+
+    The usual query would have to scan past all of those. This one reads only the tasks that still have time.
+    """
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)

@@ -83,9 +83,9 @@ class ClaimRepository(Repository):
         return self.claim_search_result(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
-        """Return the queues that have a task ready to start, ignoring their limits.
+        """Return the queues that have a task ready to start, even if a rate or concurrency limit would delay it.
 
-        As a side effect, this records in `self.limited` which queues have limits.
+        Queues that have limits are also added to `self.limited`.
         """
         names = [checked_text(queue, "queues") for queue in queues]
         rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
@@ -101,10 +101,7 @@ class ClaimRepository(Repository):
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def claim_search_result(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Complete a search that the caller has started, and claim the tasks that it finds.
-
-        `result` has the tasks that are locked so far. If there are too few, this looks for more.
-        """
+        """Claim the tasks that a first query has locked (`result`), and search for more if the worker wants more."""
         while (result := self._lock_more(search, result)).rows:
             if result.lease_until is not None:  # The short path already claimed the tasks.
                 return self._short_path_claims(result.rows, owner, result.lease_until)
@@ -139,7 +136,7 @@ class ClaimRepository(Repository):
                 return claims
 
     def _run(self, search: Search, **changes: Any) -> SearchResult:
-        """Execute the claim query once, and return the tasks that it locked. Keyword arguments override parameters."""
+        """Run the query that finds and locks claimable tasks. `changes` overrides its bind parameters."""
         statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
         return SearchResult.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
@@ -180,9 +177,9 @@ class ClaimRepository(Repository):
         self.endings.update_overdue(requeued + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the next task that must run alone because it may have crashed a worker.
+        """Lock the next task that is suspected of crashing a worker, so that it can be run alone.
 
-        Return a list of at most one row. Queues that are at their limit are skipped.
+        Return a list of at most one row. Queues that have reached a rate or concurrency limit are skipped.
         """
         names = list(checked_names(queues, "queues"))
         while rows := self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=json.dumps(names)):
@@ -192,7 +189,10 @@ class ClaimRepository(Repository):
         return rows
 
     def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim a task that must run alone, if its queue's limits allow it. Get `rows` from `lock_isolated()`."""
+        """Claim a task that is suspected of crashing a worker, if its queue's limits allow it to start.
+
+        Lock the task with `lock_isolated()` first.
+        """
         limits = self.limits.lock_for_starts([rows[0].queue])
         return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
 
@@ -201,7 +201,7 @@ class ClaimRepository(Repository):
     ) -> list[Claim]:
         """Claim tasks that are already locked. Fail any that have a corrupt payload or a spent cost budget.
 
-        The new claims count against the queues' `limits`. Lock those rows first.
+        If their queues have limits, lock those first and pass them as `limits`.
         """
         if budgets := {row.root or row.number: row.budget_usd for row in rows if row.budget_usd is not None}:
             rows = self._within_budget(rows, budgets)
@@ -260,7 +260,7 @@ class ClaimRepository(Repository):
         return replace(claim, fence=row.fence + 1, lease_until=self.leases.resume_row(row))
 
     def checkpoint(self, claim: Claim, data: str) -> None:
-        """Store a checkpoint, replacing the previous one."""
+        """Save a task's progress for later attempts to read, replacing what was saved before."""
         row = self.leases.lock_claimed(claim)
         self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": data})
 

@@ -37,7 +37,10 @@ class ContinuationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def continue_task(self, task_id: str, message: NewMessage) -> Ack:
-        """Create a child task that continues the work of a done task, in the same queue (clause 6.12)."""
+        """Send a follow-up to a done task, such as further instructions for a coding agent (clause 6.12).
+
+        The follow-up becomes a child of that task, in the same queue.
+        """
         latest = next(iter(self.leases.lock_latest([task_id]).values()), None)
         if latest is None:
             raise NotFound(task_id)
@@ -76,6 +79,6 @@ def _check_done(row: StoredTaskRow) -> None:
 
 
 def earlier_ids(checkpoint: dict[str, Any]) -> list[str]:
-    """Read the ids of a follow-up task's predecessors from its checkpoint."""
+    """Return the ids of the earlier tasks in a coding agent's conversation, as saved in `checkpoint`."""
     ids = checkpoint.get(CONTINUES)
     return [task_id for task_id in ids[-EARLIER_MAX:] if isinstance(task_id, str)] if isinstance(ids, list) else []

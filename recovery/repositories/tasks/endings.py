@@ -67,8 +67,8 @@ def state_after(end: AttemptEnd) -> str:
 class EndingRepository(Repository):
     """Finishes, fails, releases, cancels and expires tasks.
 
-    Ending a child task locks its workflow in order to wake it, so locking another child afterwards can deadlock. To
-    avoid this, pass `defer_wakes=True`, and call `CallerRepository.wake_deferred()` just before the commit.
+    Ending a child task locks its workflow to wake it, and locking another child after that can deadlock. If you will
+    lock more tasks, pass `defer_wakes=True`, and call `CallerRepository.wake_deferred()` just before the commit.
     """
 
     def __init__(self, unit: Unit, *, defer_wakes: bool = False) -> None:
@@ -133,7 +133,7 @@ class EndingRepository(Repository):
     def end(self, state: str, ended: Sequence[tuple[TaskRow, str]]) -> None:
         """End locked tasks. `ended` pairs each task with its result or failure reason, as JSON.
 
-        This also stores their replies, wakes their workflows, and unblocks the tasks that are next in line.
+        This also stores their replies, wakes their workflows, and passes their keys to the next waiting tasks.
         """
         if not ended:
             return
@@ -286,6 +286,6 @@ class EndingRepository(Repository):
 
 
 def report_finish(claim: Claim) -> None:
-    """Tell the worker that the handler has already finished its own task. Outside a worker, this does nothing."""
+    """If a handler has called `finish()` on a task itself, tell the worker that is running the handler."""
     if (report := on_finish.get()) is not None:
         report(claim)

@@ -83,7 +83,7 @@ class ListRepository(Repository):
         return sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1))
 
     def _matching_numbers(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
-        """Apply the `cause` and `argument` filters in Python, and yield the numbers of the tasks that match."""
+        """Yield the numbers of the tasks with the wanted failure cause and argument, which SQL alone cannot check."""
         tasks = self.tables.tasks
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
         payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
@@ -99,10 +99,7 @@ class ListRepository(Repository):
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
-        """Return how many tasks fit on a page of about `bytes_max` bytes, counting payloads and results.
-
-        The last task may take the page over the limit.
-        """
+        """Return how many tasks to list on a page, stopping once their payloads and results reach `bytes_max` bytes."""
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0
         with self.execute(self._page(wanted, newest, limit, after).with_only_columns(size)) as sizes:
@@ -124,9 +121,9 @@ class ListRepository(Repository):
 
 
 def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
-    """Build a subquery that finds where the next page of a task listing starts, using a timestamp.
+    """Build a subquery for the task number after which the next page of a listing starts.
 
-    This is the fallback for when the last task of the previous page has been deleted.
+    Use it when the previous page's last task has been deleted, and only its `received_at` is known.
     """
     # Tasks that were received at the same time as the deleted task may be listed again.
     other = tasks.alias("other")
@@ -229,9 +226,9 @@ def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[An
 
 
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:
-    """Build an SQL condition that roughly checks whether a payload contains a given argument.
+    """Build an SQL text search that rules out payloads that cannot contain the wanted task argument.
 
-    It can match too much, so confirm each match with `has_argument()`.
+    It has false positives, so confirm each match with `has_argument()`.
     """
     part = search_substring(wanted)
     contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]

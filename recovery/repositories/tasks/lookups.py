@@ -29,9 +29,9 @@ class LookupRepository(Repository):
         return None if row is None else self.with_retries([as_task(row)])[0]
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
-        """Return a task if it has ended, or None if it is still open. If it was retried, check its latest retry.
+        """Return a task if it has ended, or None if it is still open. For a retried task, use its latest retry.
 
-        An open task past its deadline is returned as expired, but the database is not changed.
+        A task past its deadline is reported as expired, even if the database does not say so yet.
         """
         self.actor(task_id, by, may_be_recipient=True)
         row = self.existing(task_id)
@@ -84,10 +84,10 @@ class LookupRepository(Repository):
         )
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
-        """Check that a user may act on a task, and return the user's name for the journal (clause 6.6).
+        """Check that `by` may act on a task, for example cancel it. Return their name for the journal (clause 6.6).
 
-        Raises Unauthorized if an authenticated user is neither the sender nor an operator. With
-        `may_be_recipient=True`, the reply's recipient is allowed too.
+        Raises Unauthorized if an authenticated user is neither the task's sender nor an operator.
+        `may_be_recipient=True` also allows the recipient of the task's reply.
         """
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)

@@ -89,7 +89,10 @@ class NewRetryRepository(Repository):
                 self._continue_steps(plan, self.lookups.existing(messages[plan.task.number].task_id), retry)
 
     def continue_unblocked(self, numbers: Sequence[int]) -> None:
-        """Continue retried workflows after they have waited for their key, by retrying their unfinished child tasks."""
+        """Retry the unfinished child tasks of retried workflows that have just been unblocked.
+
+        The children could not start earlier, because another task held their workflow's key.
+        """
         inbox = self.tables.inbox
         # This affects only retries, because no other task has steps before its first run.
         for number, calls in self.steps.last_calls(numbers).items():
@@ -99,13 +102,13 @@ class NewRetryRepository(Repository):
                 self._resume_calls(calls, Retry(), new)
 
     def continue_approved(self, new: StoredTaskRow) -> None:
-        """Continue a retried workflow after a person has approved it, by retrying its unfinished child tasks."""
+        """Retry a workflow's unfinished child tasks, now that a person has approved the workflow's retry."""
         self.retry_calls(self.steps.last_calls([new.number]).get(new.number, []), Retry(), new)
 
     def _resume_calls(self, calls: Sequence[str], retry: Retry, new: StoredTaskRow) -> None:
-        """Continue a retried workflow by retrying its unfinished child tasks.
+        """Restart the unfinished child tasks of a retried workflow.
 
-        If the workflow requires approval, this only asks for it. `continue_approved()` does the rest later.
+        If a person must approve the retry first, ask them instead. `continue_approved()` then restarts the children.
         """
         questions = ApprovalQuestionRepository(self.unit)
         asked = questions.before_retry(new) if calls else None
@@ -164,7 +167,7 @@ class NewRetryRepository(Repository):
         }
 
     def _call_expiry_seconds(self, calls: Collection[StoredTaskRow], new_caller: StoredTaskRow) -> dict[str, float]:
-        """Map the id of each child task to the default `expires_in` for its retry, in seconds."""
+        """Return how many seconds each retried child task gets by default until its deadline, keyed by old task id."""
         callers = self.lookups.stored_batch(list({str(call.caller_id) for call in calls}))
         # A call whose deadline was earlier than its caller's gets the same amount of time again. Any other call gets as
         # much time as the new caller.
@@ -207,7 +210,7 @@ class RetriedStepRepository(Repository):
         return calls
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
-        """Find the workflows that cannot continue because a child task was deleted. Return their task numbers."""
+        """Return the numbers of the workflows that can only be retried from the start, as a child task was deleted."""
         steps = self.tables.steps
         inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)

@@ -24,7 +24,7 @@ class PutOffRepository(Repository):
     """Resumes automatic retries after workers have paused them because of repeated failures."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
-        """Tell a queue's workers to end their pause, by incrementing a counter that they poll."""
+        """Tell a queue's workers to resume automatic retries, by incrementing a counter that they poll."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
@@ -32,7 +32,10 @@ class PutOffRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
 
     def free(self, queue: str) -> bool:
-        """Make the tasks that were postponed during a pause claimable now. Return whether the queue had any."""
+        """Make tasks claimable now if they were postponed because their function kept failing.
+
+        Return whether the queue had any such tasks.
+        """
         tasks = self.tables.tasks
         numbers = sa.select(tasks.c.number).where(
             is_put_off(self.tables, Kind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
@@ -43,7 +46,7 @@ class PutOffRepository(Repository):
         return self.execute(update).rowcount > 0
 
     def unpauses(self, queues: Sequence[str]) -> tuple[Unpauses, ...]:
-        """Return how many times each of these queues has been unpaused."""
+        """Return each queue's count of unpauses. Workers resume automatic retries when they see it rise."""
         journal = self.tables.journal
         is_wanted = journal.c.subject.in_([UNPAUSE + queue for queue in queues])
         rows = self.execute(sa.select(journal.c.subject, journal.c.attempt).where(journal.c.number == 0, is_wanted))
@@ -51,7 +54,7 @@ class PutOffRepository(Repository):
         return tuple(Unpauses(queue, counts.get(UNPAUSE + queue, 0)) for queue in queues)
 
     def forget_previous(self, rows: Sequence[TaskRow]) -> None:
-        """Delete the journal entries that were written when these tasks were last postponed."""
+        """Delete the journal entry for each task's previous postponement, so that only the newest entry remains."""
         # A pause can last for days, so these entries would otherwise pile up. The tasks must be locked.
         journal = self.tables.journal
         previous = sa.delete(journal).where(
@@ -64,7 +67,7 @@ class PutOffRepository(Repository):
 
 
 def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
-    """Build a subquery that reads a detail of a pending task's last attempt, such as `reason`, from the journal."""
+    """Build a subquery for one column of the journal entry about a pending task's last attempt."""
     tasks = tables.tasks
     journal = tables.journal
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)

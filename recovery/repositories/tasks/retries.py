@@ -55,9 +55,8 @@ class RetryRepository(Repository):
     ) -> list[Retried | RecoveryError]:
         """Retry tasks. Return a `Retried` or an error for each (clauses 5.8 and 5.9).
 
-        - `is_bulk=True` refuses tasks that an operator has closed with `resolve()`.
-        - `only_named=True` retries only the given tasks. By default, if a task's earlier retry has failed too, that
-          retry is run again.
+        - `is_bulk=True` refuses tasks that an operator has marked as dealt with.
+        - `only_named=True` refuses tasks whose retry has failed too. By default, that retry is retried.
         - `even_if_spent=True` allows tasks whose cost budget is spent.
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
@@ -110,9 +109,9 @@ class RetryRepository(Repository):
         return outcomes
 
     def lock_settled(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock tasks, and bring their states up to date if a lease or deadline has expired.
+        """Lock the latest retry of each task, or the task itself if it has none. Return the rows by the given ids.
 
-        Map each task id to its latest retry, or to the task itself if it has none.
+        Tasks whose lease or deadline has expired are first requeued or ended, so that the returned states are current.
         """
         latest = self.leases.lock_latest(task_ids)
         if overdue := {row.number: row for row in latest.values() if row.is_overdue()}:
@@ -123,9 +122,9 @@ class RetryRepository(Repository):
     def _requests_of(
         self, rows: Sequence[NamedTaskRow], budget_usd: float | None
     ) -> tuple[dict[int, int], dict[int, RequestCost]]:
-        """Look up how much the requests of these tasks have spent, in order to check their budgets.
+        """Find the request that each task belongs to, and how much of its cost budget that request has spent.
 
-        Return `{task number: root number}` and `{root number: cost}`. Costs are read only for requests with a budget.
+        Return two dicts: `{task number: root number}`, and `{root number: cost}` for the requests that have a budget.
         """
         budgets = BudgetRepository(self.unit)
         requests = budgets.requests_of([row.number for row in rows])

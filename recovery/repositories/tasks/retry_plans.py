@@ -81,12 +81,15 @@ class RetryPlan:
     """The task's done calls that no step refers to, because release 0.1.0 (schema 0011) deleted their steps."""
 
     def noted(self, kind: Note) -> set[int]:
-        """Return the numbers of the steps that have this kind of journal entry, such as `Note.FAILED`."""
+        """Return the numbers of the workflow steps that the journal marks as `kind`, such as `Note.FAILED`."""
         return {entry.fence for entry in self.entries if entry.subject == kind}
 
     @cached_property
     def resume_at(self) -> int:
-        """The number of the step at which a retry resumes: the step that made the workflow fail, or else its last."""
+        """The number of the step at which a retry resumes.
+
+        This is the step that made the workflow fail. If no step did, it is the last stored step.
+        """
         return max(self.noted(Note.FAILED) or [0, *(row.step for row in self.steps)])
 
     @cached_property
@@ -101,9 +104,10 @@ class RetryPlan:
 
     @cached_property
     def kept(self) -> list[int]:
-        """The numbers of the steps that ran after the failure and that a retry can reuse, in order.
+        """The numbers of the steps after the failed one whose results a retry can reuse, in order.
 
-        For example, if step 2 of 4 made the workflow fail, this is normally `[3, 4]`.
+        A workflow can catch a step's error and take more steps before it fails. If it took 4 steps and failed because
+        of step 2, this is normally `[3, 4]`.
         """
         # Steps that earlier retries kept have negative numbers, and are included too.
         later = {row.step for row in self.steps if not 0 < row.step <= self.resume_at}
@@ -123,7 +127,7 @@ class RetryPlan:
         return any(entry.subject == RETRY for entry in self.entries)
 
     def is_closed(self) -> bool:
-        """Return whether a person closed the task with `queue.resolve()`, without giving it a result."""
+        """Return whether a person marked this unsuccessful task as dealt with, using `queue.resolve()`."""
         return any(entry.subject == RESOLVE for entry in self.entries)
 
     def start_time(self) -> float | None:
@@ -156,12 +160,12 @@ class RetryPlan:
         return any(row.step == self.resume_at and row.state not in (None, states.DONE) for row in self.steps)
 
     def uncertain_calls(self) -> list[PlannedTaskRow]:
-        """Return the child tasks, at any depth, that a retry would run a second time despite `max_attempts=1`."""
+        """Return the descendants that are risky to retry: they have `max_attempts=1`, and have already started once."""
         limited = (plan.task for plan in self.walk() if plan is not self and plan.task.max_attempts == 1)
         return [call for call in limited if call.attempts]
 
     def cancellers(self) -> set[str]:
-        """Return who cancelled the work that a retry would restart, including child tasks.
+        """Return the names of those who cancelled this task, or a child task that a retry would run again.
 
         An anonymous cancellation appears as an empty string.
         """
@@ -170,7 +174,7 @@ class RetryPlan:
         return {entry.owner for entry in cancels if entry.kind != Kind.CASCADE}
 
     def refusal_for(self, principal: str) -> Unauthorized | None:
-        """Check whether the sender may retry this task. Return None if so, or Unauthorized if it takes an operator."""
+        """Return an Unauthorized error if only an operator may retry this task, or None if its sender may too."""
         # See clause 6.15. `principal` is the task's sender, and is not an operator.
         if self.task.state == states.HOP_LIMIT:
             reason = "The task has reached the hop or chain limit."
@@ -347,7 +351,10 @@ def has_ended_badly(row: TaskRow | PlannedTaskRow | Task) -> bool:
 
 
 def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
-    """Return the child tasks that a retry would run again, as `{task_id: starts_from_scratch}`."""
+    """Return the child tasks that retrying a workflow would run again.
+
+    Each task id maps to True if the child would start from scratch, or False if it would keep its progress.
+    """
     return {
         row.called: plan.is_forgotten(row.step)
         for row in plan.steps

@@ -1,7 +1,7 @@
-"""Store and find the questions that ask a person to approve a task.
+"""Store and find the questions that ask a person to approve a task before it runs.
 
-Such a question is a child task but not a workflow step, so a retry does not copy it. The task's journal links to it:
-`reason` has the question's id, and `owner` has the person asked.
+Each question is a child of the task to approve. Unlike a workflow's question, it is not copied when the task is
+retried. An entry in the task's journal stores the question's id in `reason`, and the person asked in `owner`.
 """
 
 from __future__ import annotations
@@ -59,14 +59,17 @@ class ApprovalQuestionRepository(Repository):
         return None
 
     def has_had_worker(self, number: int) -> bool:
-        """Return whether a worker may already have run the task."""
+        """Return whether the journal shows an earlier claim in which the task's handler may have run."""
         entries = JournalEntryRepository(self.unit).of_message(number)
         questions = {entry.fence for entry in entries if entry.subject == APPROVAL}
         # Any ended claim in the journal counts, except those that only asked for approval.
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
 
     def _has_run_before_retry(self, task: StoredTaskRow) -> bool:
-        """Return whether a worker may have run the task before it was retried."""
+        """Given a retry, return whether the original task or an earlier retry may have started running.
+
+        The person who approves the retry is told this, because work may be repeated.
+        """
         # After a database restore, or if an earlier task was purged, this cannot be determined, so assume that one ran.
         if JournalEntryRepository(self.unit).last_restore() is not None:
             return True

@@ -66,9 +66,9 @@ class ApprovalRepository(Repository):
         return Decision(states.RUNNING, self._as_approval(question))
 
     def last_approval(self, task_id: str) -> Approval | None:
-        """Return a task's latest approval, whether still valid or not, or None.
+        """Return the latest approval that a person gave for a task, or None. It may no longer be valid.
 
-        An approval from before the task was retried counts too.
+        If the task is a retry without an approval of its own, use the approval from before the retry.
         """
         task = self.lookups.stored(task_id)
         for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
@@ -134,7 +134,7 @@ class ApprovalRepository(Repository):
         return Decision(state, reason=reason)
 
     def _running_task(self, claim: Claim) -> StoredTaskRow:
-        """Return a claimed task's row. If the task is no longer running because its lease expired, resume it first."""
+        """Return a claimed task's row. If an expired lease has made the task pending, first mark it as running."""
         task = self.lookups.existing(claim.task_id)
         if task.state == states.RUNNING:
             return task

@@ -29,7 +29,7 @@ class EventRow(NumberedRow):
 
 
 def lock_names(event_ids: Iterable[str]) -> set[str]:
-    """Return the names under which these events are locked. Events borrow the `task_keys` table for their locks."""
+    """Return a lock name for each event. An event is locked like a task key, through a row in `task_keys`."""
     # The queue part is empty, which no real queue name can be, so these names never collide with a task's key.
     return {SEPARATOR + event_id for event_id in event_ids}
 
@@ -46,9 +46,9 @@ class EventWaitRepository(Repository):
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:
-        """Start waiting for any one of these events, and return the initial state of the wait.
+        """Make a workflow wait for the first of these events. The wait is stored as a child task.
 
-        The state is `done` if an event has already arrived, and otherwise `blocked`.
+        Return that task's initial state: `done` if an event has already arrived, and otherwise `blocked`.
         """
         self.lock(event_ids)
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
@@ -63,17 +63,17 @@ class EventWaitRepository(Repository):
         return InitialState(states.BLOCKED)
 
     def take(self, event_id: str) -> Sequence[str]:
-        """Unregister all tasks that are waiting for an event, and return their ids.
+        """Clear an event's waiting list, and return the ids of the tasks that were on it, including ended ones.
 
-        The event must be locked. Some of the returned tasks may already have ended.
+        Lock the event first.
         """
         return self.execute(_take(self.tables.event_waits), event=event_id).scalars().all()
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return the lock names of the events that a step will wait for, if any.
+    """Return a lock name for each event that a workflow step will wait for.
 
-    Pass the messages that the step sends, and the workflow's queue.
+    A step describes its waits in `messages`. `queue` is the workflow's queue.
     """
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 

@@ -101,7 +101,10 @@ class QuestionRepository(Repository):
         return None
 
     def _is_awaited(self, call: TaskRow | None) -> bool:
-        """Lock all the workflows that depend on a question, and return whether they are all still open."""
+        """Return whether a question's answer is still needed: its workflow and all workflows above it are open.
+
+        This locks those workflows.
+        """
         # The call's own state is not enough, because a cancelled task's calls are only cancelled in a later
         # transaction.
         callers = CallerRepository(self.unit)

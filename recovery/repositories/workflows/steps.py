@@ -33,8 +33,8 @@ WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 class StepRepository(Repository):
     """Reads and stores workflow steps.
 
-    A worker can store a step even after its lease has expired, as long as it has not lost the task. So a step that
-    finishes during a database outage is not lost (clause 4.4).
+    An expired lease alone does not stop a worker from storing a step. A step that finishes during a database outage can
+    therefore be stored afterwards (clause 4.4).
     """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:
@@ -51,17 +51,17 @@ class StepRepository(Repository):
         return [] if row is None else self.items(row.number, step)
 
     def items(self, number: int, step: int | None = None) -> list[StepItem]:
-        """Return a task's workflow steps in order, without their large values.
+        """Return a task's workflow steps in order, leaving out large results.
 
-        If a step number is given, return only that step, with its full value.
+        To read a large result, ask for that step alone by passing its number as `step`.
         """
         rows: Any = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
         return [StepItem(*row) for row in rows]
 
     def begin_once(self, claim: Claim, step: NewStep) -> str | None:
-        """Record that a `once()` step is about to run, and return None.
+        """Record that a workflow is about to run a `once()` step. Return None if it may go ahead.
 
-        If the cost budget is spent, return a failure message instead. Raises Fenced if the worker has lost the task.
+        Return a failure message if its cost budget is spent. Raises Fenced if the worker has lost the task.
         """
         row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
         budgets = BudgetRepository(self.unit)
@@ -73,11 +73,12 @@ class StepRepository(Repository):
         return None
 
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
-        """Store the result of a `once()` step, even if the task has just ended (clause 11.6). It is safe to repeat.
+        """Store the result of a `once()` step (clause 11.6). This call is safe to repeat.
 
-        If the worker has lost the task, Fenced is returned, because raising it would roll back. Commit, then raise it.
+        The result is stored even if the task has just ended, so that a retry does not run the step again.
 
-        Raises StepRefused if the step is out of order or conflicts with a stored step.
+        If the worker has lost the task, this returns a Fenced error. Raise it only after the commit, to avoid a
+        rollback. Raises StepRefused if the step is out of order or conflicts with a stored step.
         """
         row = TaskLeases(self.unit).lock_one(claim.task_id)
         if row is None:
@@ -98,7 +99,7 @@ class StepRepository(Repository):
         self.insert(self.tables.steps, [common | item for item in items])
 
     def repeated_items(self, row: TaskRow, step: NewStep) -> Sequence[StepItem]:
-        """If a workflow step was already stored, return its rows. If it is new, return an empty sequence.
+        """Detect a workflow step that a worker reports twice. Return its stored rows, or `()` if the step is new.
 
         Raises StepRefused if the step is out of order or differs from the stored one.
         """

@@ -78,7 +78,10 @@ class SuspensionRepository(Repository):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
-        """Choose the final message ids for a step's child tasks, and return the updated step."""
+        """Return a workflow step with the message ids under which its child tasks will be stored.
+
+        The default ids are replaced for a named step, and for a question asked after a database restore.
+        """
         journal = JournalEntryRepository(self.unit)
         restore = journal.last_restore() if step.kind is StepKind.ASK else None
         if step.name is None and restore is None:
@@ -93,7 +96,7 @@ class SuspensionRepository(Repository):
         return replace(step, messages=messages)
 
     def _id_prefixes(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
-        """Yield candidate prefixes for the message ids of a step's child tasks. Use the first one that is free."""
+        """Yield possible message id prefixes for a step's child tasks, so that the caller can pick an unused one."""
         if step.name is None:
             yield f"{row.task_id}:{step.number}"
             return
@@ -103,9 +106,9 @@ class SuspensionRepository(Repository):
         yield from (f"{prefix}-{count}" for count in itertools.count(2))
 
     def _reuse_kept_step(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
-        """Let a retried workflow reuse a step from its earlier run. Return the workflow's new state.
+        """Give a retried workflow a step that was stored before the retry. Return the workflow's new state.
 
-        The step's unsuccessful child tasks are retried.
+        If any child task of that step did not succeed, it is retried.
         """
         items = self.steps.items(row.number, kept)
         if not items or items[0].kind != step.kind:
@@ -155,7 +158,10 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.SUSPENDED if is_waiting else states.PENDING, row.now)
 
     def _end_run(self, row: TaskRow, step: NewStep, state: str, available_at: float) -> str:
-        """End a workflow's claim so that it can wait, and reset its attempt count. Store and return `state`."""
+        """Free a workflow's worker while the workflow waits. Set the task to `state`, and return that state.
+
+        The workflow gets a fresh set of attempts for when it continues.
+        """
         cleared: dict[str, Any] = {"lease_until": None, "last_error": None, "isolated_at": None, "attempts": 0}
         self.update(self.tables.tasks, [row], state=state, available_at=available_at, resumes=NOT_RESUMABLE, **cleared)
         kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT
