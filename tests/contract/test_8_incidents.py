@@ -873,3 +873,10 @@ def test_8_19_the_example_of_a_group_is_typical_even_if_each_error_has_an_id(que
     fail(queue, clock, 3, "HTTPError: order None: 404 Not Found, see the manual (at sync.py:7)")
     (group,) = concerns(queue)["failed"].groups
     assert "cus_h: 503" in group.error
+
+
+def test_a_repeated_filter_is_refused(queue, database_url):
+    send(queue, 1, to="sms")
+    ran = CliRunner().invoke(command_line, ["cancel", "--url", database_url, "--queue", "mail", "--queue=sms"])
+    assert "only once" in ran.output
+    assert [task.state for task in queue.tasks()] == ["pending"]

@@ -8,6 +8,7 @@ import socket
 import tomllib
 import unicodedata
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +20,7 @@ from recovery.cli.commands.schedule import ScheduleOptions
 from recovery.cli.commands.service.serve import ServeOptions
 from recovery.cli.commands.service.webhooks import WebhookOptions
 from recovery.cli.commands.work import WorkOptions
+from recovery.cli.input.apps import Place, place_of_app_in_subprocess, settings_for_options
 from recovery.cli.input.files import read_text
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import default_url_with_hint, with_variables
@@ -166,12 +168,22 @@ def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
         options = member.options
         if isinstance(options, WorkOptions | ServeOptions) and member.restarts and not is_service(options.url):
             retentions = by_database.setdefault((options.url, options.table_prefix, options.schema), {})
-            retentions[member.place] = options.retention_seconds or RETENTION_SECONDS
+            retentions[member.place] = options.retention_seconds or max(RETENTION_SECONDS, _app_retention(member))
     for retentions in by_database.values():
         for place, seconds in retentions.items():
             if seconds < max(retentions.values()):
-                problem = "It would delete tasks that another table keeps."
+                problem = "It would delete tasks that another table or its App keeps."
                 yield f"{place} retention: {problem} Set retention once, above the first table."
+
+
+def _app_retention(member: Member[Options]) -> float:
+    """Return the `retention_seconds` of a worker's App, or 0 if it has none."""
+    with suppress(Misconfigured), member.applied() as options:  # A broken App is reported when the team is checked.
+        if isinstance(options, WorkOptions) and options.app:
+            flags = Place(options.url, {"table_prefix": options.table_prefix})
+            place = place_of_app_in_subprocess(options.app[0], flags, is_url_named=True)
+            return float(settings_for_options(place).get("retention_seconds") or 0)
+    return 0.0
 
 
 def _shared_keys(document: dict[str, Any], flags: dict[str, Any], folder: Path, errors: Mistakes) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from recovery.cli.up.file import load_team_and_chdir
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
 from recovery.errors import Misconfigured
+from recovery.model.validation import TIME_MAX
 from recovery.storage.settings import LEASE_SECONDS, url_in_environment, url_or_default
 
 WORK_LIMITS = ("chain_tasks_max", "max_hops", "attempts_max", "retention_seconds")
@@ -93,6 +94,8 @@ def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
         except Misconfigured:
             if not is_url_named:  # With an explicit URL, the service can still run, and the workers report the error.
                 raise
+            # The App's retention is unknown, so the service must delete nothing. The App's workers still do.
+            service = replace(service, retention_seconds=TIME_MAX)
     if place.url == service.url and not is_url_named:
         note_local_file()
     settings: dict[str, Any] = {"schema": service.schema or place.settings.get("schema")}
