@@ -48,7 +48,7 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> FiringResu
     busy = None
     for row in (row for row in upcoming if row.next_at <= now):
         try:
-            acks.append(_fire(transactions, settings, row))
+            acks.append(_fire(transactions, settings, row, now))
         except Busy as error:
             busy = error
     if busy is not None:
@@ -71,10 +71,10 @@ def _read_upcoming(schedules: ScheduleRepository) -> tuple[float, list[ScheduleT
     return now, schedules.upcoming(now)
 
 
-def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow) -> Ack | None:
+def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow, noticed_at: float) -> Ack | None:
     try:
         return transactions.write(
-            lambda connection: ScheduleRepository(Unit(connection, settings)).fire(row.name),
+            lambda connection: ScheduleRepository(Unit(connection, settings)).fire(row.name, noticed_at),
             repeatable=True,
             row_lock_seconds=ROW_LOCK_SECONDS,
         )

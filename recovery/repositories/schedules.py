@@ -168,7 +168,7 @@ class ScheduleRepository(Repository):
         is_upcoming = (table.c.next_at <= now) | (table.c.next_at == NEVER)
         return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 
-    def fire(self, name: str) -> Ack | None:
+    def fire(self, name: str, noticed_at: float | None = None) -> Ack | None:
         """Send a schedule's task if it is due, and set the next run time. Return None if nothing was sent.
 
         If several runs are due, all but the latest are skipped and recorded as missed.
@@ -182,7 +182,8 @@ class ScheduleRepository(Repository):
         skips = [Skip(row.next_at, previous, earlier, MISSED)] if earlier else []
         values: dict[str, Any] = time_columns(row.cron, cron.next_after(now)) | {"error": None}
         ack = None
-        if row.missed == SKIP and now - at >= LATE_SECONDS:
+        # Time that was spent on other schedules since `noticed_at` does not make this one late.
+        if row.missed == SKIP and (noticed_at or now) - at >= LATE_SECONDS:
             skips.append(Skip(at, at, 1, MISSED))
         elif not row.overlap and self._is_open(row.last_task_id):
             skips.append(Skip(at, at, 1, OVERLAP))

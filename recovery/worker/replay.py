@@ -238,7 +238,7 @@ class Replay:
             raise handlers.Failed(summary, f"{refusal} A retry runs the function again.", retryable=False) from None
         finally:
             self._attempt.is_storing = False
-        self._attempt.reset_attempt_number()
+        self._attempt.record_stored_step()
         step.items = [StepItem(new.number, 0, new.kind, new.function, value=new.value)]
 
     def finish(self, *, has_returned: bool) -> Waits:

@@ -337,3 +337,34 @@ def test_4_30_tasks_that_are_put_off_do_not_count(command):
         command.run("send", "--as", "me", "--expires-in", "4s", "--payload", f'{{"recovery:function": "{name}"}}')
     ran = command.run("work", "--app", "jobs:app", "--max-tasks", "2", "--drain")
     assert (ran.out + ran.err).count("imported") == 1
+
+
+def invoice(billing):
+    def handler(payload, claim, task):
+        task.once(lambda: billing.bill(claim))
+        task.sleep(86_400)
+
+    return handler
+
+
+def test_4_17_a_workflow_that_passes_a_step_and_waits_breaks_a_run_of_failures(shop, start, caplog):
+    billing = Billing(shop)
+    for _ in range(6):
+        billing.send(is_bad=True)
+        billing.send()
+    start(invoice(billing)).live()
+    assert len(billing.first_started_at) == 12
+    assert "in a row" not in caplog.text
+
+
+def test_4_17_a_trial_that_passes_its_step_and_waits_ends_the_pause(shop, start, caplog):
+    billing = Billing(shop)
+    billing.error = ConnectionError
+    billing.send(6)
+    fleet = start(invoice(billing))
+    billing.error = None
+    fleet.live(120)
+    billing.send(is_bad=True)
+    fleet.live()
+    fleet.live(30)
+    assert caplog.text.count("in a row") == 1

@@ -113,6 +113,10 @@ class ClaimRepository(Repository):
 
     def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
         """Claim tasks without exceeding the limits of their queues."""
+        # Locking the limits of an empty queue would make all of its workers take turns, also for their other queues.
+        if not (ready := self.queues_with_work(wanted.queues)):
+            return []
+        wanted = wanted._replace(queues=tuple(queue for queue in wanted.queues if queue in ready))
         limits = self.limits.lock_for_starts(wanted.queues)
         with_isolated = wanted.with_isolated
         self.limited.update(limits)
