@@ -174,10 +174,7 @@ def recovery(
 
 @cache
 def freeze_imports() -> None:
-    """Exclude all existing objects, which are mostly imported modules, from garbage collection.
-
-    Otherwise the collector would scan them repeatedly, and once more at exit.
-    """
+    """Speed up the command by excluding the objects created so far, mostly modules, from garbage collection."""
     gc.freeze()
 
 

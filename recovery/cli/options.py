@@ -46,7 +46,7 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database URL to use when --url is omitted.
 
-    If the user may have expected `./recovery.db` instead, print a hint.
+    If the current folder has a `recovery.db` that the user may have meant, print a note that it is not used.
     """
     url = url_or_default(None)
     if not url_in_environment():
@@ -55,9 +55,9 @@ def default_url_with_hint() -> str:
 
 
 def app_in_environment() -> str | None:
-    """Return the value of RECOVERY_APP, or None if it is unset.
+    """Return the App name in RECOVERY_APP, or None if the variable is unset.
 
-    Programs started by a worker always get None, so that they cannot use the App to reach the worker's database.
+    Programs that a worker runs ignore the variable, because they are not meant to access the worker's database.
     """
     return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
@@ -98,7 +98,10 @@ def _database_or_service(url: str) -> str:
 
 
 def database_only(url: str) -> str:
-    """Return the given database URL, or the default if it is empty. Raises BadParameter for an HTTP service's URL."""
+    """Return the URL for a command that needs direct database access. An empty `url` means the default.
+
+    Raises BadParameter if the URL points to the HTTP service.
+    """
     url = url_or_default(url)
     if is_service(url):
         raise typer.BadParameter("This command needs the URL of the database, not the URL of the service.")
@@ -203,7 +206,7 @@ def database_options(url: str | None, table_prefix: str | None) -> dict[str, str
 
 
 def open_database(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
-    """Open a Queue or a Receiver.
+    """Open a database as a `Queue`, or as a `Receiver` of replies.
 
     If the tables are missing or outdated, raise SchemaMismatch with the exact `recovery migrate` command to run.
     """
@@ -225,7 +228,7 @@ def open_database(kind: type[Opened], url: str, table_prefix: str, **settings: A
 
 
 def open_with_retry(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
-    """Open a Queue or a Receiver, and retry until the database is reachable. Long-running commands use this."""
+    """Open a database as a `Queue` or `Receiver`, retrying until it is reachable. Long-running commands use this."""
     return call_with_retry(lambda: open_database(kind, url, table_prefix, **settings))
 
 
@@ -280,7 +283,7 @@ def message_name(queue: Queue, task_id: str) -> str:
 def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
     """Return a parser that converts a duration option to a number, such as `10m` to 600 seconds.
 
-    `unit` applies to the result, to the limits `low` and `high`, and to input without a suffix, such as `10`.
+    The number is measured in `unit`, and must be between `low` and `high`. A bare `10` means 10 of that unit.
     """
 
     def parse(text: str) -> float:

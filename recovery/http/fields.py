@@ -29,7 +29,7 @@ TYPE_WORDS: Final = {str: "a string", bool: "true or false", list: "a list"}
 class Field:
     """A field of a JSON object in a request body.
 
-    A field without its own validator is passed to the route unchanged, and the queue validates it.
+    `read` validates the field's value. Omit it if the route passes the value to a `Queue` method that validates it.
     """
 
     schema: Schema

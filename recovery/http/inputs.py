@@ -1,4 +1,4 @@
-"""Route inputs that several route modules share, including their access checks."""
+"""Arguments that many routes share, such as the task named in the URL, and their permission checks."""
 
 from __future__ import annotations
 

@@ -136,7 +136,7 @@ def safe_redirect_path(path: str | None) -> str:
 
 
 def login_path(next_path: str | None) -> str:
-    """Return the path of the sign-in page, with the page to redirect to after signing in."""
+    """Return a link to the sign-in page that takes the user to `next_path` afterwards."""
     path = safe_redirect_path(next_path)
     return "/login" if path == "/" else f"/login?{urlencode({'next': path})}"
 

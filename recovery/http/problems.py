@@ -1,4 +1,4 @@
-"""Error responses in the `application/problem+json` format, with the cause, the field, the limit and the remedy."""
+"""The API's error responses, which explain what went wrong in the `application/problem+json` format."""
 
 from __future__ import annotations
 

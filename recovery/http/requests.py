@@ -78,7 +78,7 @@ def check_names(names: Iterable[str], allowed: Container[str], kind: str = "fiel
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
-    """Check that the caller may send this JSON message, and return its fields except `to`.
+    """Check that the caller may send this JSON message to the queue in its `to` field. Return the other fields.
 
     Raises Problem for a forbidden queue, an unknown field, or a `reply_to` that names someone else.
     """
@@ -96,7 +96,7 @@ def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[s
 
 
 def envelope_of(item: Any, access: Access) -> Envelope:
-    """Convert a JSON message to an Envelope whose sender is the token's principal."""
+    """Parse a JSON message that a client wants to send. Its sender is always the token's principal."""
     rest = checked_target(item, access, SENT_FIELDS)
     rest.setdefault("message_id", generated_id())
     if rest.pop("has_generated_id", False) is True and isinstance(rest["message_id"], str):
@@ -111,9 +111,9 @@ def message_of(item: Any, access: Access) -> Message:
 
 
 def claim_of(body: Any, access: Access, field: str = "claim") -> Claim:
-    """Convert the JSON of a claim to a Claim.
+    """Parse the claim that a worker includes in an HTTP request.
 
-    A claim that belongs to another principal gets a 404 error, as if its task did not exist.
+    Using another principal's claim raises a 404 Problem, as if the task did not exist.
     """
     refusal = Problem(422, f"Send the object returned by claim as `{field}`.", field)
     if not isinstance(body, dict) or not {"task_id", "owner", "fence"} <= body.keys():

@@ -34,8 +34,8 @@ Answers: TypeAlias = Mapping[int, tuple[str, Schema | None]]
 class Route:
     """An API route under `/v1`, which validates a request's inputs and calls the route function.
 
-    Unknown query parameters and body fields are refused if the client sends the protocol version header, and ignored
-    otherwise. `is_strict=True` refuses unknown body fields from every client.
+    Unknown query parameters and body fields are ignored by default. A client can have them refused by sending the
+    protocol version header. A route with `is_strict=True` always refuses unknown body fields.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Route:
 
 
 class Routes:
-    """A registry for the routes of one module, and for the named schemas that the module defines."""
+    """Collects one module's API routes, and the JSON schemas that the module adds to the OpenAPI document."""
 
     def __init__(self) -> None:
         self.routes: list[Route] = []

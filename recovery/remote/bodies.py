@@ -48,7 +48,7 @@ def delay_body(delay: Duration | None) -> dict[str, Any]:
 
 
 def update_body(update: Update) -> dict[str, Any]:
-    """Serialize a worker's update about one task, leaving out optional fields that have their default value."""
+    """Serialize a change that a worker wants to make to a claimed task, such as finishing it."""
     body = {
         field.name: getattr(update, field.name)
         for field in fields(Update)

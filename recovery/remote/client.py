@@ -154,7 +154,10 @@ class Client:
             raise self._lost_response_error(method) from None
 
     def _accepts_other_bodies(self) -> bool:
-        """Return whether a POST that changes nothing gets through to the service."""
+        """Send a harmless, empty POST, and return whether it succeeds.
+
+        After a proxy rejects a request, this shows whether the proxy objects to that content or blocks everything.
+        """
         return self._send("POST", "/exchanges", b"{}", ANSWER_SECONDS).status == 200
 
     def _send(self, method: str, path: str, data: bytes | None, timeout: float) -> urllib3.BaseHTTPResponse:
@@ -225,7 +228,10 @@ class Client:
 
 
 def _is_refusal_by_proxy(response: urllib3.BaseHTTPResponse) -> bool:
-    """Return whether a response may come from a web application firewall. The service's own errors have a detail."""
+    """Return whether a response looks like a rejection by a proxy's firewall.
+
+    The service's own errors are recognized by their `detail` field.
+    """
     return response.status in (400, 403, 406) and b'"detail"' not in response.data
 
 
@@ -250,9 +256,9 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
 
 
 def with_token(url: sa.URL) -> sa.URL:
-    """Add the token from the environment to a service URL, so that another process needs only the URL to connect.
+    """Return a service URL that includes credentials, so that another process needs nothing else to connect.
 
-    For a token file, the path is added instead of the token. Credentials that are already in the URL are kept.
+    If the URL has none yet, add the path from RECOVERY_TOKEN_FILE, or else the token from RECOVERY_TOKEN.
     """
     if url.password or FILE_OPTION in url.query:
         return url
@@ -262,7 +268,7 @@ def with_token(url: sa.URL) -> sa.URL:
 
 
 def read_token(url: sa.URL) -> str:
-    """Return the token for a service URL. The URL holds either the token, as its password, or a token file's path.
+    """Return the access token from a service URL's password, or from the token file that the URL names.
 
     The file is read on every call. Raises Misconfigured if the token is missing or malformed.
     """

@@ -72,12 +72,12 @@ class RemoteService:
         return self._client.call(method, path, body, **options)
 
     def use_claim(self, verb: str, claim: Claim, *, repeatable: bool = False, **fields: Any) -> Any:
-        """Send a request about a claimed task to the service, and return the parsed response."""
+        """Ask the service to act on a claim, and return the parsed response. `verb` is the action, such as `renew`."""
         body = {"claim": claim_body(claim), **fields}
         return self.call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
     def check_actor(self, by: Actor) -> None:
-        """Raise Unauthorized if `by` names someone other than the token's owner."""
+        """Raise Unauthorized if the caller tries to act under a name (`by`) that is not the token's principal."""
         name = by.principal if isinstance(by, AuthContext) else by
         if name not in (None, self.settings.principal):
             raise Unauthorized(
@@ -110,7 +110,7 @@ class RemoteService:
 def too_old(feature: str, *, field: str | None = None) -> RecoveryError:
     """Return the error for a feature that the service is too old to support.
 
-    The error is InvalidEnvelope if the feature is a field of a request, and Misconfigured otherwise.
+    The error is Misconfigured by default. Pass `field` to get an InvalidEnvelope that names the unsupported field.
     """
     sentence = f"The service is too old for {feature}. Upgrade the service."
     return Misconfigured(sentence) if field is None else InvalidEnvelope(sentence, field=field)

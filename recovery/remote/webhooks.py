@@ -52,9 +52,9 @@ class WebhookReceiver:
         self._path = address.request_uri
 
     def accept(self, reply_id: str, payload: str) -> Receipt:
-        """Post one reply to the webhook's URL, and raise an error unless the response status is 2xx (clause 14.10).
+        """Post one reply to the webhook's URL, and return a `Receipt` that confirms the delivery.
 
-        Return a `Receipt`, which confirms to the dispatcher that the reply was delivered.
+        Raises an error unless the response status is 2xx. See clause 14.10 of the contract.
         """
         data = payload.encode()
         now = datetime.now(UTC)

@@ -171,10 +171,10 @@ def replay(
 ) -> None:
     """Try again to deliver dead letters.
 
-    A dead letter is a task's reply, or a notification about a question, whose delivery was abandoned.
+    A dead letter is a delivery that was abandoned: either a task's reply or a notification about a question.
 
     TASK is a task id, its first 8 or more characters, or a message id. To deliver many dead letters at once, use --all
-    or --to instead. These options select replies, and also notifications about questions that are still open.
+    or --to instead. Both options skip notifications about questions that are no longer open.
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Name one task, or select replies with --all or --to.")
@@ -216,7 +216,7 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
-    """Warn if retrying these tasks could repeat or skip work. Return whether any warning was printed.
+    """Print the risks of retrying these tasks, and return whether there are any.
 
     For example, a task that was cancelled while it ran may repeat its side effects.
     """
@@ -241,7 +241,10 @@ def is_cancelled(queue: Queue, task_id: str) -> bool:
 
 
 def single_task_label(task: Task, *, dry_run: bool) -> dict[str, str]:
-    """Return `{task_id: display name}` for a single task. In a dry run, print the task's state and exit instead."""
+    """Return `{task_id: display name}` for the one task that a command such as `recovery retry TASK` acts on.
+
+    With --dry-run, print the task's state and exit instead.
+    """
     if dry_run:
         confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
     return {task.task_id: quoted_label(task)}

@@ -184,7 +184,10 @@ def _is_local(url: str) -> bool:
 
 
 def delivery_name(queue: Queue, delivery_id: str) -> str:
-    """Return a label that identifies a reply or a question notification in logs, without the question's text."""
+    """Return the name under which a delivery is logged.
+
+    A delivery is either a reply or a notification about a question. The name never reveals a question's text.
+    """
     if not delivery_id.startswith(NOTICE_PREFIX):
         return message_name(queue, delivery_id.removeprefix(REPLY_PREFIX))
     task_id = delivery_id.removeprefix(NOTICE_PREFIX)

@@ -107,6 +107,6 @@ def answer(
 
 
 def refuse(sentence: str, *paragraphs: str) -> NoReturn:
-    """Print why the answer was refused, and exit with code 1."""
+    """Print why the user's answer to a question was not accepted, and exit with code 1."""
     print(error_text(one_line(sentence)), *paragraphs, sep="\n\n", file=sys.stderr)
     raise typer.Exit(1)

@@ -80,8 +80,8 @@ schedules = typer.Typer(help="Send tasks on a schedule.", no_args_is_help=True)
 class ScheduleOptions(Options):
     """Add the schedule NAME, which sends TEXT as a task.
 
-    TEXT becomes the payload {"prompt": TEXT}. The tasks are sent by any running worker of the database, or by the
-    service.
+    TEXT becomes the payload {"prompt": TEXT}. No separate scheduler is needed: the HTTP service or any running worker
+    on the same database sends the tasks.
     """
 
     name: Name

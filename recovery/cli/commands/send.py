@@ -218,9 +218,9 @@ class Source:
     payload_json: str | None = None
 
     def add_arguments(self, first: str | None, second: str | None) -> None:
-        """Interpret the positional arguments as a text, a file of messages or an attachment.
+        """Decide what each positional argument of `recovery send` is: text, a file of messages or an attachment.
 
-        Raises BadParameter if they conflict with the options.
+        Raises BadParameter if an argument conflicts with an option such as --payload.
         """
         if self.payload_json is not None:
             if self.attachments or (first, self.text, self.file) != (None, None, None):

@@ -39,9 +39,9 @@ class StartedCallWarnings:
             print(wrapped(line), file=sys.stderr)
 
     def track_candidates(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Yield the given tasks unchanged, noting which are suspended workflows or running child tasks.
+        """Yield the tasks of a bulk cancellation unchanged, and remember which of them may need a warning.
 
-        A bulk cancellation checks only these for work that has already started, which saves queries.
+        To save queries, `around_cancel` then inspects only those: suspended workflows and running child tasks.
         """
         for task in tasks:
             if task.state == SUSPENDED or (task.caller is not None and task.state == RUNNING):
@@ -50,7 +50,7 @@ class StartedCallWarnings:
 
     @contextmanager
     def around_cancel(self, task_id: str) -> Iterator[None]:
-        """Wrap the code that cancels a task, and collect warnings about its child tasks that had already started."""
+        """Collect a warning for each child task that had already started when the `with` block cancelled its parent."""
         calls = list(open_calls(self._queue, task_id)) if task_id in self._callers or not self._is_bulk else []
         yield
         if calls:

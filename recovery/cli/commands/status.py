@@ -88,7 +88,7 @@ def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
 def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     """Return the lines that `recovery status` prints.
 
-    By default, ended tasks are counted only if the database is small enough for that to be fast.
+    `totals` adds the counts of ended tasks. Counting is slow in a large database, so there it is off by default.
     """
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
@@ -194,7 +194,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
 
 
 def running_label(task: Task, now: float) -> str:
-    """Return "(elapsed time) name" for a running task."""
+    """Return a running task's name, preceded by how long it has been running."""
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 

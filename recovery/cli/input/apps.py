@@ -1,4 +1,4 @@
-"""Imports the App named by `--app`, and determines which database and settings to use for it (clause 4.32)."""
+"""Imports the App named by `--app`, and chooses its database and settings. See clause 4.32 of the contract."""
 
 from __future__ import annotations
 
@@ -97,9 +97,9 @@ class ServedApp:
         self._until_exit = ExitStack()
 
     def load(self, is_first: bool = False) -> App:
-        """Import the App if necessary, choose the worker's database, and return the App. Raises Misconfigured.
+        """Import and return the App, and choose the worker's database. Raises Misconfigured.
 
-        With `is_first`, also tell the other worker processes which database was chosen.
+        The first worker process passes `is_first=True`, to share its choice with the other processes.
         """
         if self._app is not None:
             return self._app
@@ -132,7 +132,7 @@ class ServedApp:
         return self._with_credentials(app, self._place_of(app))
 
     def needs_app(self) -> bool:
-        """Return whether a process must import the App before it can connect to the database."""
+        """Return whether connecting to the database needs credentials or TLS settings that only the App's code has."""
         return self._wait_for_place().needs_app
 
     def _wait_for_place(self) -> Place:
@@ -187,7 +187,10 @@ class ServedApp:
                 )
 
     def _url_of_senders(self, app: App) -> str | None:
-        """Return the URL that the App sends tasks to outside a worker, or None if it is unknown."""
+        """Return the URL to which the application sends its tasks, or None if it is unknown.
+
+        The worker may be using a different URL, for example one from --url.
+        """
         if app.database.url is not None:
             return _text(app.database.url)
         if not app.database.settings.get("principal"):
@@ -200,10 +203,9 @@ class ServedApp:
         return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
-        """Let the worker connect with the same credentials and TLS settings as the App's SQLAlchemy engine.
+        """Return `place`, set up to connect with the credentials and TLS settings of the App's SQLAlchemy engine.
 
-        Return the updated `Place`. Raises Misconfigured if the worker would connect with weaker TLS settings than the
-        App.
+        Raises Misconfigured if the worker would end up with weaker TLS settings than the App.
         """
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
@@ -219,10 +221,10 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """Check engines that the App set up in `on_start`, which is too late for the worker to copy their settings.
+        """Check that the worker is not missing connection settings from engines created in an `on_start` hook.
 
-        Raise an error if an engine has stricter TLS settings than the worker. Warn if an engine gets its credentials
-        from a callback, which the worker will not call.
+        The worker normally copies the settings of the App's SQLAlchemy engines, but these hooks run too late for that.
+        Stricter TLS settings cause an error, and a callback that supplies credentials causes a warning.
         """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
@@ -264,7 +266,7 @@ class ServedApp:
         return Place(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
 
     def _set_default_place(self, place: Place) -> None:
-        """Make a database the default in this process, so that `Queue.open()` and suggested commands use it."""
+        """Make the chosen database this process's default, for `Queue.open()` and for hints that suggest a command."""
         self._place = place
         if place.settings.get("schema"):
             os.environ[SCHEMA_VARIABLE] = place.settings["schema"]
@@ -340,7 +342,7 @@ def load_app(name: str) -> App:
 
 
 def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
-    """Return the database URL of a SQLAlchemy session factory, or None if it cannot be determined yet."""
+    """Return the database URL of a SQLAlchemy session factory, or None if its engine is not available yet."""
     try:
         return _text(url_of_engine(_engine_in_contexts(app, factory)[0]))
     except Exception:  # noqa: BLE001 - the factory and the contexts may raise anything
@@ -349,10 +351,10 @@ def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Return a session factory's engine, and a snapshot of the context variables needed to use it.
+    """Return a session factory's engine, and the `contextvars.Context` in which to use it.
 
-    Some factories, such as Flask-SQLAlchemy's, work only inside a context manager, so this also tries those registered
-    with `App.around`. Raises Misconfigured if no engine is found.
+    Some factories, such as Flask-SQLAlchemy's, have an engine only inside an application context. If necessary, this
+    enters the App's `around` context managers to get one. Raises Misconfigured if no engine is found.
     """
     with ExitStack() as stack:
         # A factory may have an engine only inside the App's `around` context managers, so enter them one at a time.

@@ -45,7 +45,7 @@ class Mistakes(list[OptionError]):
 
     @contextmanager
     def about(self, field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-        """Catch a validation error in the `with` block, and record it for the option `field`. Skip duplicates."""
+        """Record a validation error from the `with` block instead of raising it. `field` names the option at fault."""
         try:
             with as_option_error(field, by_argument):
                 yield

@@ -196,9 +196,9 @@ def iso_time(text: str, field: str) -> datetime:
 
 
 def is_message_file(name: str) -> bool:
-    """Return whether an argument of `recovery send` names a file of messages, rather than being text to send.
+    """Guess whether an argument of `recovery send` names a file of messages, rather than being text to send.
 
-    A file counts even if its messages are malformed.
+    The guess is based on the file's name and the start of its contents. The messages are not validated.
     """
     try:
         mode = os.stat(name).st_mode  # noqa: PTH116 - a Path would drop a slash at the end

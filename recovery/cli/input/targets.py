@@ -75,7 +75,7 @@ def _target(text: str, recipient: str | None) -> Target:
 def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
     """Read the webhook signing secrets given as `--secret-file [NAME=]FILE`, and return `{NAME: secret}`.
 
-    The default secret has no NAME, and is stored under the empty string.
+    A FILE without a NAME holds the default secret, which is returned under the key `""`.
     """
     secrets = {}
     for text in files:

@@ -80,7 +80,7 @@ def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
 
 
 def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
-    """Print a notice if --drain will have to wait for a paused queue, or for delayed or suspended tasks."""
+    """Tell the user why `recovery work --drain` may not exit soon: a paused queue, or delayed or suspended tasks."""
     with suppress(*NO_ANSWER):
         for status in queue.queues(with_ended=False):
             if status.queue in names and status.paused and status.waiting + status.later:

@@ -105,4 +105,4 @@ class NamedMembers(Members):
             self._output.print_line(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
-        """Do nothing, because `_after` already reports a killed process by name."""
+        """Suppress the base class's message about a killed process. `_after` prints one with the process's name."""

@@ -71,10 +71,9 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 
 def _prepare(team: TeamFile) -> list[str]:
-    """Get the database ready for `recovery up`, and return any error messages.
+    """Validate the TOML file, migrate the database, and store the file's webhooks, limits and schedules.
 
-    This validates the TOML file, runs the migrations, and stores the file's webhooks, limits and schedules. After a
-    stage fails, later stages write nothing.
+    Return any error messages. Once validation fails, nothing more is written to the database.
     """
     others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())

@@ -73,7 +73,7 @@ def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
 def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes) -> Kind | None:
     """Build a command's `Options` from a TOML table, ignoring unknown keys.
 
-    Validation errors are appended to `mistakes`. Return None if `mistakes` contains any errors, old or new.
+    Append any validation errors to `mistakes`. Return the options only if that list is empty, and None otherwise.
     """
     command = command_of(kind)
     context = command.context_class(command)

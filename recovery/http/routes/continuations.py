@@ -33,9 +33,9 @@ routes: Final = Routes()
 
 
 def _check_may_continue(task: Task, access: Access) -> None:
-    """Raise Problem unless the token may send to the task's queue.
+    """Raise Problem unless the caller may send a follow-up to the agent that ran this task.
 
-    A follow-up gives the agent new instructions, just as a new message does. So even an operator needs this permission.
+    A follow-up gives the agent new instructions, so even an operator needs permission to send to the task's queue.
     """
     checked_target({"to": task.queue}, access, frozenset())
 

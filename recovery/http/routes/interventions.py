@@ -92,7 +92,7 @@ def show_retry_warnings(
         bool, flag_in_query("from_start", "true: return the warnings for a retry from the start.")
     ] = False,
 ) -> Response:
-    """Return warnings to read before retrying a task: which of its work may run twice, and which may be skipped."""
+    """Return warnings about work that retrying this task might repeat or skip."""
     # Warnings mention steps, so they are hidden from a token that may not read the payload.
     task_ids = [] if task.payload is None else [task.task_id]
     warnings = context.queue.retry_warnings(task_ids, from_start=from_start)

@@ -49,7 +49,7 @@ STORED: Final = routes.named(
 
 
 def message_schemas(attempts_max: int) -> dict[str, Schema]:
-    """Return the JSON schemas for a message that a client sends, and for a message that a task sends."""
+    """Return the two JSON schemas for messages: `Message` is sent by a client, and `Following` by a running task."""
     required = {"to": described(KEY, "The queue."), "payload": PAYLOAD}
     options = OPTIONS | {"max_attempts": OPTIONS["max_attempts"] | {"maximum": attempts_max}}
     sent = {

@@ -1,8 +1,7 @@
-"""Routes and fields with which a remote worker reads and stores the steps of a workflow.
+"""Routes with which a remote worker reads and stores workflow steps, such as `task.call()` or `task.sleep()`.
 
-A step is an operation such as `task.call()` or `task.sleep()`, which is stored so that it is not repeated when the
-handler runs again. The service builds each step itself from validated fields. A worker can supply a result only for
-`task.once(function)`, because that function runs in the worker.
+Workers only describe a step, and cannot choose its result. The exception is `task.once(function)`, because that
+function runs in the worker.
 """
 
 from __future__ import annotations
@@ -140,7 +139,10 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    """Build a step for a retried workflow that reuses a step from the earlier run."""
+    """Build a step that a manually retried workflow takes over from the original task.
+
+    `values["kept"]` is the number of the original step.
+    """
     with suppress(Fenced):  # The exchange reports a lost claim for this update, without failing the others.
         # A kept call that is not done is sent again, so the token needs the same right as for a new call.
         for call in context.queue.runtime.steps(claim, values["kept"]):
@@ -188,7 +190,7 @@ NOTES: Final = list_field(Field(routes.named("StepNote", fields_schema(NOTE_FIEL
 
 
 def _read_worked_claim(value: object, name: str, context: Context) -> Claim:
-    """Parse a claim, and check in the database that the token may work on the claimed task's queue."""
+    """Parse a worker's claim, and check that its token may work on the task's queue. This reads the database."""
     claim = claim_of(value, context.access, name)
     task = context.queue.task(claim.task_id)
     # A claim can be guessed. Without this check, another token of the same principal could read the task's steps
@@ -211,7 +213,7 @@ def list_steps(
     claim: WorkedClaim,
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
-    """List a claimed workflow's stored steps. To add one that waits (a call or sleep), use `POST /v1/exchanges`."""
+    """List the stored steps of a claimed workflow. Add waiting steps (calls, sleeps) with `POST /v1/exchanges`."""
     return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
@@ -222,7 +224,7 @@ REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string"
 def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
-    """Mark a `task.once()` function as started, so that users are warned before running it again. Safe to repeat."""
+    """Record the start of a `task.once()` function, so a retry can warn that it may have run. Safe to repeat."""
     return JsonResponse(
         {"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))}
     )
@@ -256,7 +258,7 @@ def decide_approval(
     person: Annotated[str, PERSON.described("The person who must approve the task.")],
     valid_seconds: Annotated[float | None, VALID_SECONDS.described("How long an approval is valid.")] = None,
 ) -> Response:
-    """Return a person's approval to run a claimed task. If there is none yet, ask them and suspend the task."""
+    """Get a person's approval to run a claimed task. If it is still missing, ask for it and suspend the task."""
     if person == context.access.name:
         raise Problem(
             422, "Nobody may answer their own question. Give the worker a token with a different name.", "person"

@@ -64,25 +64,27 @@ class Incoming(ABC):
         self._bytes_max = bytes_max
 
     def looks_like_delivery(self) -> bool:
-        """Return whether this looks like a webhook request rather than stray traffic, which is not worth logging."""
+        """Return whether the request seems to come from a webhook sender. This keeps stray traffic out of the log."""
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
-        """Answer an unsigned challenge with which a sender verifies the URL. Return None for any other request."""
+        """Respond to the unsigned test request that some senders use to verify a webhook URL. Otherwise return None."""
         return None
 
     @abstractmethod
     async def signed_body(self) -> bytes:
         """Verify the signature, and return the raw body. Raises Problem if the signature is invalid.
 
-        To save memory, an oversized body is truncated. It stays one byte over the limit, so `event()` still refuses it.
+        To save memory, an oversized body is cut to the size limit plus one byte. The extra byte tells `event()` that
+        the body was too large.
         """
 
     @abstractmethod
     def event(self, data: bytes) -> Event | Response:
-        """Parse the body, and return the event to store. For an ignored event, return an HTTP response instead.
+        """Parse the body into the event that the sender reports, such as a GitHub push.
 
-        Raises Problem or InvalidEnvelope if the body is refused.
+        If the webhook ignores such events, return the HTTP response to send instead. Raises Problem or InvalidEnvelope
+        for an invalid body.
         """
 
     async def _read_into(self, signature: hmac.HMAC) -> bytes:
@@ -122,7 +124,8 @@ class Incoming(ABC):
 class FromGitHub(Incoming):
     """A webhook request from GitHub.
 
-    GitHub signs only the body, so the headers are not trusted for detecting duplicates or the content type.
+    GitHub does not sign the headers, so they could be forged. The body is therefore used to detect duplicates and to
+    tell JSON from form data.
     """
 
     id_header = "X-GitHub-Delivery"
@@ -160,7 +163,7 @@ class FromGitHub(Incoming):
 
 
 class FromStandard(Incoming):
-    """A webhook request that follows the Standard Webhooks specification, as Model Context Protocol events do."""
+    """An incoming request in the Standard Webhooks format. Model Context Protocol events use it, for example."""
 
     id_header = "webhook-id"
     signature_headers = ("webhook-signature", "svix-signature")

@@ -147,7 +147,7 @@ class WebhookApi:
 
 
 def _creates_no_task(incoming: Incoming, data: bytes) -> bool:
-    """Return whether a webhook request has nothing to store, for example because its event type is ignored."""
+    """Return whether an incoming webhook request would be ignored, for example because of its event type."""
     try:
         return isinstance(incoming.event(data), Response)
     except (Problem, InvalidEnvelope, RecursionError):

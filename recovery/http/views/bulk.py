@@ -1,7 +1,7 @@
-"""Views that retry, close or cancel all tasks that match a filter.
+"""Views that act on all tasks that match a filter: retry them, cancel them, or mark them as dealt with.
 
-The user first confirms the action. Each following request then processes one batch and shows the progress. All state is
-kept in the form, so any process of the service can handle the next batch.
+After the user confirms, the browser submits a form once for each batch of tasks. The form holds all the state, so any
+process of the service can handle the next batch.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Apply a bulk action to one batch of tasks, and update the progress counters in `fields`."""
+    """Apply a bulk action, such as cancel, to one batch of tasks. Record the progress in the form's `fields`."""
     call = site.service.call
     queue = site.service.queue
     by = actor(access)

@@ -23,7 +23,7 @@ LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener nore
 
 
 def list_of(concern: Concern) -> str | None:
-    """Return a link to the tasks that a problem affects, or None if they cannot be listed."""
+    """Return a link from a "Needs attention" entry to the affected tasks, or None if no filter selects them."""
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:

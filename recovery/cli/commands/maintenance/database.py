@@ -68,8 +68,8 @@ def purge(
 
     `recovery work` does this every minute, according to its --retention.
 
-    A purge spends most of its time sleeping between batches, so that others can use the database. If tasks are more
-    than two minutes overdue for deletion, it speeds up and sleeps only half of the time.
+    To leave the database free for other work, a purge deletes in batches and sleeps most of the time. If it falls more
+    than two minutes behind, it sleeps only half of the time in order to catch up.
     """
     with database.open(retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
         deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))

@@ -73,9 +73,10 @@ def doctor(
 def _rehearsal_findings(
     queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None
 ) -> Iterator[Finding]:
-    """Dry-run the unfinished workflows with new code, and print a summary.
+    """Check whether unfinished workflows would survive a deploy, by replaying them with the new code.
 
-    Yield a finding for each workflow that would fail, would behave differently, or could not be checked.
+    Yield a finding for each one that would fail, would behave differently, or could not be checked. Then print a
+    summary.
     """
     from recovery.cli.input.apps import load_app  # These are slow to import.
     from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse

@@ -81,7 +81,7 @@ class ServeOptions(Options):
         return mistakes
 
     def suggested_options(self) -> dict[str, str | None]:
-        """Keep --url and the other database options out of suggested commands, which HTTP clients can see."""
+        """Return no options, so that hints in error messages do not reveal the database URL to HTTP clients."""
         return {}
 
     def page_url(self) -> str:
@@ -106,7 +106,10 @@ class ServeOptions(Options):
         )
 
     def _listen(self) -> socket.socket:
-        """Create the listening socket. It stays open during a restart, so clients wait instead of being refused."""
+        """Create the listening socket.
+
+        It outlives the server processes, so while one restarts, clients wait instead of being refused.
+        """
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         try:
             listener = socket.create_server((self.host, self.port), family=family)

@@ -83,7 +83,7 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
-    """Return options that make the HTTP service use the database and settings of the App, if the user named one."""
+    """Return the HTTP service's options, adjusted to use the App's database and settings if the user named an App."""
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or bool(url_in_environment())
@@ -141,7 +141,7 @@ def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
 
 
 def user_name() -> str:
-    """Return the operating system user's name, under which actions on the web page are recorded."""
+    """Return the current user's login name. The web page records their actions under this name."""
     try:
         return getpass.getuser().replace("/", "-")[:20]
     except (KeyError, OSError):  # In a container, the user may have no name.
