@@ -51,7 +51,7 @@ def accepts_settle(method: F) -> F:
 
 
 def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
-    """Wrap a method so that each call first runs `warn_of_call(kwargs)`, which can emit a deprecation warning."""
+    """Wrap a method so that `warn_of_call` can check each call's keyword arguments and warn of deprecated use."""
 
     @wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:

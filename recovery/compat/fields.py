@@ -12,9 +12,9 @@ from recovery.compat.deprecation import warn
 
 
 def former_field(*, kw_only: bool = True) -> Any:
-    """Declare a dataclass field that exists only for backward compatibility, such as the old name of a renamed field.
+    """Declare a deprecated dataclass field, such as the old name of a renamed field.
 
-    It defaults to None, so the library must fill it in when it creates an instance. `repr` and `==` ignore it.
+    The field is None unless it is set explicitly. `repr` and `==` ignore it.
     """
     return field(default=None, kw_only=kw_only, repr=False, compare=False, metadata={"former": True})
 

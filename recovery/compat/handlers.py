@@ -11,9 +11,9 @@ from recovery.model.encoding.annotations import signature_of
 
 
 def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Convert a handler written for an earlier release to the current form. Other handlers are returned unchanged.
+    """Adapt a handler that was written for an earlier release. Other handlers are returned unchanged.
 
-    A callable class is instantiated. A function whose first parameter is `claim` is wrapped to take `(payload, claim)`.
+    Earlier releases accepted a class instead of an instance, and a function that takes only `claim`.
     """
     if isinstance(handler, type) and any("__call__" in vars(base) for base in handler.__mro__):
         warn("A class as a handler", "Name an instance of it.")

@@ -38,7 +38,7 @@ class FormerRun:
 
 
 class FormerQuiet:
-    """A mixin that keeps old code that reads `queue.quiet` from failing. The property warns, and is always None."""
+    """A mixin that adds the deprecated `queue.quiet` property, which emits a warning and is always None."""
 
     @property
     def quiet(self) -> None:
@@ -88,10 +88,7 @@ class FormerMethods(FormerRun, FormerQuiet):
 
 
 def attach_to_repositories() -> None:
-    """Add deprecated methods, such as `finish_and_claim`, to `TaskRepository` and `OutboxRepository`.
-
-    In earlier releases, these classes had the methods too, not just the queue.
-    """
+    """Add deprecated methods, such as `finish_and_claim`, to `TaskRepository` and `OutboxRepository`."""
     owners = {
         "finish_and_claim": TaskRepository,
         "claim_reply_batch": OutboxRepository,

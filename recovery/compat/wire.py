@@ -82,7 +82,7 @@ def trim_to_shape(value: Any, shape: Shape | None) -> Any:
 
 
 def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str | None:
-    """Check an HTTP request against version 1 of the protocol. Return the first unsupported route or field, or None."""
+    """Return the route or field of an HTTP request that an old service (protocol 1) does not support, or None."""
     for route, (accepted, _) in V1_ROUTES.items():
         if re.fullmatch(re.sub(r"{\w+}", "[^/]+", route), f"{method} {path}"):
             return next((name for name in names if name not in accepted.split()), None)
@@ -92,7 +92,7 @@ def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str |
 def without_traces(body: Any) -> Any:
     """Remove the `traceparent` fields from an HTTP request body, for an old service (protocol 1, release 2c0ea14).
 
-    The library adds them automatically, so dropping them is better than failing the user's call.
+    That service does not support tracing. The library added the fields by itself, so they should not fail the call.
     """
     if isinstance(body, list):
         return list(map(without_traces, body))
@@ -104,9 +104,9 @@ def without_traces(body: Any) -> Any:
 
 
 def without_carried(body: Any) -> Any:
-    """Remove the sender's context variables (`carried`) from an HTTP request body, for services up to release 0.4.0.
+    """Remove the `carried` fields from an HTTP request body, because services up to release 0.4.0 do not know them.
 
-    The App adds them automatically, so dropping them is better than failing the user's call.
+    The fields hold the sender's context variables. `App` added them by itself, so they should not fail the call.
     """
     if isinstance(body, list):
         return list(map(without_carried, body))
@@ -117,10 +117,9 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Adapt a worker's task update for an old HTTP service (release 0.2.0, 97fd088).
+    """Simplify a worker's report on a task, so that an HTTP service of release 0.2.0 (97fd088) accepts it.
 
-    That release lacks the `is_cleanup` flag of steps and some kinds of `StepNote`. The flag is cleared, and those notes
-    are converted or dropped.
+    Newer details about workflow steps, such as the `is_cleanup` flag, are dropped or replaced by an older equivalent.
     """
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
     notes = update.notes and [
@@ -132,9 +131,9 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Adapt a worker's task update for an old HTTP service (release 688dd75).
+    """Simplify a worker's report on a task, so that an HTTP service of release 688dd75 accepts it.
 
-    That release cannot store `StepNote` records or the arguments of workflow steps, so they are removed.
+    That release cannot store a workflow step's arguments, or notes such as "step 3 was renamed", so both are dropped.
     """
     # If the handler wrapped the failure in its own error, omit the failed step: the service would delete the steps
     # after it.

@@ -32,13 +32,13 @@ class FormerLoopMethods:
         self.connection_restored()
 
     def note(self) -> None:
-        """A deprecated hook for sending a heartbeat. Only `Worker` implements it."""
+        """Do nothing. `Worker` overrides this deprecated method to record that it is still alive."""
 
 
 class FormerWorkerMethods:
     """A mixin that adds the methods and attributes of earlier releases to `Worker`.
 
-    Subclasses can still override `may_claim` and `has_open`. The worker never calls the other methods.
+    Old code can call any of them, but overriding a method has an effect only for `may_claim` and `has_open`.
     """
 
     execution_state: Any

@@ -48,9 +48,9 @@ NOW_ONCE: Final[sa.ScalarSelect[float]] = sa.select(NOW.label("now")).scalar_sub
 
 
 def host_time(connection: sa.Connection, clock: ManualClock | None) -> float | None:
-    """Return the current time for use in a query, or None if the query should use the PostgreSQL server's clock.
+    """Return the current time to pass to a query, or None to make the query use the server's clock.
 
-    A test clock, if given, always takes precedence.
+    A test clock always takes precedence. Without one, SQLite gets this machine's time, and PostgreSQL gets None.
     """
     if clock is not None:
         return clock.now

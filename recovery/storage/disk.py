@@ -36,7 +36,7 @@ def write_synced(file: Path, text: str) -> None:
 
 
 def sync_file_systems(*folders: Path) -> None:
-    """Flush all pending writes to disk, even other programs', on each file system that holds one of the folders."""
+    """Flush the file systems that contain the given folders to disk, including writes by other programs such as git."""
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
         descriptor = os.open(folder, os.O_RDONLY)
         try:

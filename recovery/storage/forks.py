@@ -43,15 +43,15 @@ def reset_after_fork(inherited: _ResetAfterFork) -> None:
 
 
 def abandon(inherited: object) -> None:
-    """Keep an object that was inherited from the parent process alive forever.
+    """Keep an object from ever being garbage-collected in a forked child.
 
-    If the object were garbage-collected, it would close the parent's connections.
+    Use this for inherited objects, such as a pool, whose cleanup would close the parent's connections.
     """
     _abandoned.append(inherited)
 
 
 def has_unnoticed_fork() -> bool:
-    """Return whether this process is a forked child that has not yet reset its inherited state."""
+    """Return whether this process is a forked child that has not yet discarded its parent's connections and locks."""
     return os.getpid() != _process_id
 
 

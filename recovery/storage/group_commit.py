@@ -130,7 +130,7 @@ class GroupCommit(Generic[T, R]):
                 call.wake()
 
     def _forget(self, call: _Call[T, R]) -> None:
-        """Remove a write from the list of writes that are waiting for a batch, if it is still there."""
+        """Withdraw a write if it is still waiting to join a shared transaction."""
         # It is still there if its thread was interrupted, or if the batch was full.
         with self._lock:
             if call in self._waiting:

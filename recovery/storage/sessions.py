@@ -76,7 +76,7 @@ def session_of(bind: Any) -> Any:
 def check_same_session(bind: Any, session: object) -> None:
     """Raise Misconfigured if a `scoped_session` has switched to another session since `queue.on()` was called.
 
-    The queue would write to the old session, while the application commits the new one.
+    Otherwise, tasks would be written to the old session, while the application commits the new one.
     """
     with suppress(RuntimeError):  # Flask has no scope outside a context.
         # A scope that has no session is allowed. It is assumed to be a helper thread, as with `asyncio.to_thread`, that
@@ -114,7 +114,7 @@ class SessionSavepoints(Savepoints):
         return super()._run_guarded(in_session)
 
     def _announce_changes(self) -> None:
-        """Notify other processes of the session's changes. On PostgreSQL, this usually happens after the commit."""
+        """Arrange for waiting processes, such as idle workers, to be notified when the session commits."""
         # The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
         if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
             super()._announce_changes()  # Notify now: a session that is bound to a connection may not commit it.
@@ -145,7 +145,7 @@ def _announce_committed(session: Session) -> None:
 
 
 def _raise_once(interruptions: list[BaseException], *_: object) -> None:
-    """Re-raise an exception, such as KeyboardInterrupt, that was caught to let a session finish its commit."""
+    """Raise a postponed exception, such as a KeyboardInterrupt that arrived while a session was committing."""
     # SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
     if interruptions:
         raise interruptions.pop()
@@ -175,7 +175,7 @@ _mapped_classes: Final[dict[sa.Table, type]] = {}
 
 
 def _mapped_class(table: sa.Table) -> type:
-    """Return an ORM class for one of the queue's tables, without affecting the application's own mappings."""
+    """Return an ORM class for one of recovery's tables, without affecting the application's own mappings."""
     from sqlalchemy.orm import registry
 
     mapped = _mapped_classes.get(table)

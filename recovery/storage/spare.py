@@ -35,7 +35,7 @@ class Spare:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Close the cached connection later, when the engine is disposed of or the queue is garbage-collected."""
+        """Register hooks that close the cached connection when the engine is disposed of or this cache is freed."""
         connections = self._connections  # The engine must not refer to this object, or it would never be collected.
         sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
         finalizer = weakref.finalize(self, _dispose_dropped, engine)
@@ -75,9 +75,10 @@ class Spare:
 
 
 class Extras:
-    """Closes idle connections, so that a process normally keeps only one.
+    """Closes the extra database connections that a process opens when its transactions happen to overlap.
 
-    A process that often runs concurrent transactions may keep more.
+    This normally leaves one connection per process. If overlaps are frequent, the extra connections stay open for
+    reuse.
     """
 
     # No lock is needed, because a race between threads costs at most one connection.
@@ -87,14 +88,14 @@ class Extras:
         self._overlap_at = 0.0
 
     def close_unless_needed(self, connection: sa.Connection) -> None:
-        """Close a surplus connection, unless this process often runs several transactions at once."""
+        """Close an extra connection after its transaction. Keep it for reuse if transactions often overlap."""
         self._overlaps += 1
         self._overlap_at = time.monotonic()
         if self._overlaps <= OVERLAPS_MAX:
             connection.invalidate()
 
     def note_failure(self) -> None:
-        """Schedule a cleanup of the pool, because a failed transaction leaves idle connections in it."""
+        """Record that a transaction failed, so that `close_unused` later closes the connections it left in the pool."""
         self._overlaps = OVERLAPS_MAX + 1
         self._overlap_at = time.monotonic()
 

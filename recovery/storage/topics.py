@@ -26,10 +26,10 @@ def of_queue(queue: str) -> str:
 
 
 def add_changed(connection: sa.Connection, topic: str) -> None:
-    """Record a topic as changed by this transaction, so that threads waiting on the topic are notified."""
+    """Record a kind of change, such as "a task has ended", to announce to waiting threads on commit."""
     connection.info.setdefault(_CHANGED, set()).add(topic)
 
 
 def pop_changed(connection: sa.Connection) -> set[str]:
-    """Return and clear the set of topics that were recorded as changed on this connection."""
+    """Return the kinds of change that this connection has yet to announce to waiting threads, and forget them."""
     return set(connection.info.pop(_CHANGED, ()))

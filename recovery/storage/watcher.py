@@ -51,8 +51,8 @@ logger = logging.getLogger("recovery")
 class Readiness(NamedTuple):
     """The result of checking the database for work, such as a claimable task.
 
-    `ready_seconds` is how long work has been waiting. `next_seconds` is the time until scheduled work becomes ready.
-    Each is None if there is no such work.
+    `ready_seconds` is how long work has been waiting, or None if nothing is ready. `next_seconds` is the time until
+    scheduled work becomes ready, or None if nothing is scheduled.
     """
 
     ready_seconds: float | None
@@ -67,9 +67,9 @@ It uses the listening connection if one is passed, and otherwise opens its own t
 
 
 class WakeDelay:
-    """An idle worker's delay before it polls for a new task, so that workers do not all poll at once.
+    """How long a worker waits before it looks for a newly announced task, so that workers do not all look at once.
 
-    The delay doubles while the worker stays idle. The more workers share its queues, the longer the delay can get.
+    The delay doubles while the worker stays idle. Its upper limit grows with the number of competing workers.
     """
 
     # No lock is needed, because a race costs only one extra poll or delay.
@@ -82,14 +82,14 @@ class WakeDelay:
         self._has_worked = False
 
     def reset(self) -> None:
-        """Reset the worker's polling delay to zero. Call this when the worker has finished its tasks."""
+        """Let the worker look for the next task without delay. Call this when it has finished all its tasks."""
         self._seconds = 0.0
         self._has_worked = True
         if (interrupt := self.interrupt) is not None:
             interrupt()
 
     def give_way(self) -> None:
-        """Take the longest delay, so that a busy or failing worker does not attract the new tasks."""
+        """Maximize this worker's polling delay while it is busy or failing, so that others get new tasks first."""
         self._seconds = self._seconds_max()
 
     def record_poll(self) -> None:
@@ -102,7 +102,7 @@ class WakeDelay:
         return min(self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
 
     def longest_seconds(self) -> float:
-        """Return the longest time that the worker should wait before its next poll for tasks."""
+        """Return the upper limit for the worker's random delay before it next looks for tasks."""
         return self._seconds
 
 
@@ -181,7 +181,10 @@ class _Watcher:
                 self._sleep(min(changes.read_at, self._poll_if_due(), self.linger_until))
 
     def _watched_topics(self) -> list[str] | None:
-        """Return the topics (kinds of change) that threads are waiting for, or None if the watcher should exit."""
+        """Return the kinds of database change that threads are waiting for.
+
+        If no thread has waited for a while, this unregisters the watcher and returns None, so that its thread exits.
+        """
         with _lock:
             if time.monotonic() < self.linger_until:
                 return list(self.topics)
@@ -225,7 +228,10 @@ class _Watcher:
         _wake(eager)
 
     def _delays(self) -> set[WakeDelay]:
-        """Return the polling delays of the waiting workers, or an empty set if any thread needs an immediate poll."""
+        """Return the delays that keep the waiting workers from all polling the database at once.
+
+        One poll serves all waiting threads, so the set is empty if any of them wants no delay.
+        """
         delays = set()
         with _lock:
             for topic in self.topics.values():
@@ -248,12 +254,15 @@ class _Watcher:
         return bool(delays)
 
     def _next_poll_at(self) -> float:
-        """Return the monotonic time at which the next poll is due."""
+        """Return when the watcher should next check the database for work, as a `time.monotonic()` value."""
         with _lock:
             return min((max(topic.poll_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
 
     def _poll_if_due(self) -> float:
-        """Run the database polls that are due, and return when to call this again, as a `time.monotonic()` value."""
+        """Check the database on behalf of the waiting threads if it is time to, and wake those that have work.
+
+        Returns when to call this again, as a `time.monotonic()` value.
+        """
         now = time.monotonic()
         watches: dict[PollFunction, list[Watch]] = defaultdict(list)
         with _lock:

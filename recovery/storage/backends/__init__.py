@@ -131,7 +131,7 @@ def lend_credentials(engine: sa.Engine, url: str) -> None:
 
 
 def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if the application's engine requires TLS, but the queue's URL for that server does not."""
+    """Raise Misconfigured if the application's engine requires TLS, but recovery's URL for that server does not."""
     if read_url(url).get_backend_name() == engine.dialect.name:
         backend_of(engine).check_tls(parse_url(url), engine)
 
@@ -172,7 +172,7 @@ def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Du
 def engine_without_connections() -> sa.Engine:
     """Return a placeholder engine that raises Misconfigured on every attempt to connect.
 
-    A queue uses it for an in-memory database, because a new connection cannot reach such a database.
+    It stands in for an in-memory SQLite database, which only the application's own connection can reach.
     """
 
     def refuse() -> None:
@@ -239,7 +239,7 @@ def without_row_logs(engine: sa.Engine) -> sa.Engine:
 
 
 def allow_commit(connection: sa.Connection) -> None:
-    """Mark the next COMMIT as coming from the library. Application code may not commit the library's transactions."""
+    """Let the next COMMIT pass the check that stops application code from committing the library's transactions."""
     connection.info[_MAY_COMMIT] = True
 
 

@@ -74,9 +74,10 @@ class Rows(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The topics (kinds of database change) that a listener has detected for certain, and those that it suspects.
+    """What a `Listener` has noticed in the database, such as "a task has ended".
 
-    Some changes send no notification, so read the listener again by `read_at`, a `time.monotonic()` value.
+    `certain` lists the kinds of change that did happen, and `possible` those that may have. `read_at` is the
+    `time.monotonic()` value by which to ask the listener again, because some changes send no notification.
     """
 
     certain: Collection[str]
@@ -91,7 +92,7 @@ class Listener(Protocol):
     """A file descriptor that becomes readable when a notification arrives, or None if the listener must be polled."""
 
     def read(self, topics: Collection[str]) -> Changes:
-        """Return which of the watched topics have changed since the last call, without blocking."""
+        """Return the kinds of change, such as "a task has ended", seen since the last call. Does not block."""
         ...
 
     def lent(self) -> AbstractContextManager[sa.Connection | None]:
@@ -122,7 +123,10 @@ class Backend(Protocol):
     """`compiled.execute`, bound to this database's driver. It takes a connection, a statement and parameters."""
 
     def checked_url(self, url: sa.URL) -> sa.URL:
-        """Return a database URL, changed to use the library's own driver. Raises Misconfigured if it is unsupported."""
+        """Return a database URL, adapted to the driver that the library uses, such as psycopg in place of asyncpg.
+
+        Raises Misconfigured if the URL is unsupported.
+        """
         ...
 
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
@@ -136,7 +140,7 @@ class Backend(Protocol):
     def sync_engine_for(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
         """Return a new synchronous engine for the same database as an AsyncEngine.
 
-        The argument is the AsyncEngine's `sync_engine` attribute.
+        Pass `async_engine.sync_engine`. Despite its name, that object still uses the async driver.
         """
         ...
 
@@ -148,11 +152,11 @@ class Backend(Protocol):
         ...
 
     def check_tls(self, url: sa.URL, engine: sa.Engine) -> None:
-        """Raise Misconfigured if the application's engine requires TLS, but the queue's URL does not."""
+        """Raise Misconfigured if the application's engine requires TLS, but the URL given to recovery does not."""
         ...
 
     def connect_like(self, own: sa.Engine, engine: sa.Engine, context: Context | None = None) -> None:
-        """Make the queue's engine connect with the same TLS settings and credentials as the application's engine."""
+        """Make the library's engine connect with the same TLS settings and credentials as the application's engine."""
         ...
 
     def needs_code_to_connect(self, engine: sa.Engine) -> bool:
@@ -164,26 +168,26 @@ class Backend(Protocol):
         ...
 
     def check_own_engine(self, engine: sa.Engine) -> None:
-        """Raise Misconfigured if the queue cannot begin and commit transactions on this engine."""
+        """Raise Misconfigured if the library cannot run its own transactions on this engine."""
         ...
 
     def prepare_for_queue(self, engine: sa.Engine) -> None:
-        """Finish setting up the database when a queue is opened, for example by enabling WAL mode.
+        """Finish setting up the database when a `Queue` object is opened, for example by enabling WAL mode.
 
-        A migration cannot do this setup if it runs inside the application's transaction.
+        The migration normally does this, but has to skip it when it runs inside the application's transaction.
         """
         ...
 
     def explain_missing(self, connection: sa.Connection, table: sa.Table) -> str | None:
-        """Return the likely reason why a table was not found, such as a wrong search path.
+        """Return a hint for a "table not found" error, such as that the search path is wrong.
 
-        Returns None if the database only needs a migration.
+        Returns None if the usual advice to run `recovery migrate` is enough.
         """
         # If the table has an explicit schema, a migration may be needed even when a message is returned.
         ...
 
     def is_same_database(self, connection: sa.Connection, own: sa.Engine, read_own: Callable[..., Any]) -> bool:
-        """Return whether the application's connection and the queue's engine point to the same database."""
+        """Return whether the application's connection and the library's engine point to the same database."""
         # `read_own(work)` runs a read-only function on a connection from `own`, the queue's engine.
         ...
 
@@ -199,17 +203,17 @@ class Backend(Protocol):
         ...
 
     def check_caller(self, connection: sa.Connection) -> Caller:
-        """Check that the library can work inside the application's transaction, and return its connection's settings.
+        """Raise Misconfigured if the library cannot work inside the application's transaction.
 
-        Raises Misconfigured if the driver is in autocommit mode or, on PostgreSQL, if the isolation level is not READ
-        COMMITTED.
+        Autocommit must be off, and PostgreSQL's isolation level must be READ COMMITTED. Returns the connection settings
+        that affect the library's queries, such as the search path.
         """
         ...
 
     def own_settings(self, connection: sa.Connection, caller: Caller, by_index: bool) -> AbstractContextManager[None]:
-        """Return a context manager that temporarily applies the library's settings to the application's connection.
+        """Temporarily apply the library's PostgreSQL settings, such as `jit = off`, to the application's connection.
 
-        Use it inside a savepoint, because after an error only a rollback restores the original settings.
+        Use this context manager inside a savepoint: after an error, only a rollback restores the original settings.
         """
         ...
 
@@ -225,9 +229,10 @@ class Backend(Protocol):
         ...
 
     def lock_principals(self, connection: sa.Connection) -> None:
-        """Lock out other transactions that create an access token or webhook, to prevent duplicate names.
+        """Take a lock that lets only one transaction at a time create an access token or webhook.
 
-        A unique index is not enough, because names must be unique across the token and webhook tables.
+        This keeps their names unique. A unique index cannot do that, because tokens and webhooks are in separate
+        tables.
         """
         ...
 
@@ -253,9 +258,10 @@ class Backend(Protocol):
         ...
 
     def after_begin(self, connection: sa.Connection, begin: Begin) -> None:
-        """On SQLite, send BEGIN, and take the write lock for a write transaction. Does nothing on PostgreSQL.
+        """Start one of the library's transactions in the database. Call this after SQLAlchemy's `begin()` returns.
 
-        Call this after SQLAlchemy's `begin()` has returned, and only for the library's own transactions.
+        On SQLite, this sends BEGIN, and a writer takes the write lock. On PostgreSQL, `on_begin` has done the work
+        already.
         """
         ...
 
@@ -285,8 +291,8 @@ class Backend(Protocol):
     def check_commit(self, connection: sa.Connection) -> None:
         """Check for failures that COMMIT itself does not report. Call this right after committing.
 
-        Raises CommitUnknown if PostgreSQL's synchronous standby may have missed the commit. Raises `LocksLost` if
-        SQLite lost its file locks during a read.
+        On PostgreSQL, raises CommitUnknown if a synchronous standby may have missed the commit. On SQLite, raises
+        `LocksLost` if the file locks were lost during a read, which makes the data that was read unreliable.
         """
         ...
 
@@ -295,7 +301,7 @@ class Backend(Protocol):
         ...
 
     def listener(self, connection: sa.Connection) -> Listener | None:
-        """Return a `Listener` for database changes, or None if unsupported. It takes over the connection."""
+        """Dedicate a connection to detecting database changes. Return its `Listener`, or None if it cannot listen."""
         ...
 
     def insert(self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]) -> Rows:
@@ -310,9 +316,9 @@ class Backend(Protocol):
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
     ) -> Rows:
-        """Run an UPDATE, and then insert `rows` only if the UPDATE changed exactly `len(rows)` rows.
+        """Update some rows and insert one new row for each, for example to end tasks and store their replies.
 
-        On PostgreSQL, both run as one statement, to save a round trip.
+        Nothing is inserted unless exactly `len(rows)` rows were updated. PostgreSQL does both in one round trip.
         """
         ...
 

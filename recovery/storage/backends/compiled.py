@@ -62,7 +62,7 @@ _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]]
 
 
 def mark_reusable(statement: sa.Executable) -> sa.Executable:
-    """Mark a statement for caching on its first execution. Unmarked statements are cached only once they are reused."""
+    """Declare that a statement will run many times, so that its compiled SQL is cached from the first execution."""
     # This saves SQLAlchemy from compiling the statement as well.
     _compiled[statement] = {}
     return statement

@@ -1,4 +1,4 @@
-"""Helpers that lock a row that may not exist yet, or give up on a row lock after a short wait."""
+"""Helpers for locking rows: `upsert` for a row that may not exist yet, and `try_locking` for a short timeout."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ SWAP_TIMEOUT: Final = sa.text(
 
 @cache
 def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
-    """Return an INSERT ... ON CONFLICT DO UPDATE statement, for locking rows that may not exist yet.
+    """Return an INSERT ... ON CONFLICT DO UPDATE statement that locks and returns rows, creating any that are missing.
 
-    In existing rows, only `column` is updated. The statement returns both new and existing rows.
+    In existing rows, only `column` is overwritten.
     """
     insert = sqlite.insert(table) if dialect == "sqlite" else postgresql.insert(table)
     changes = {column: insert.excluded[column]}

@@ -89,9 +89,9 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
 
 
 def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) -> str:
-    """Return the highest revision that the application's scripts pass to `alembic_upgrade` for these tables.
+    """Return the newest revision of recovery's tables that the application's own Alembic scripts upgrade to.
 
-    Returns an empty string if there is no such call.
+    For example, this is "0011" if the newest call is `alembic_upgrade("0011")`, and "" if there is no call.
     """
     files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
     calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))

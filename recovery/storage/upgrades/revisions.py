@@ -63,9 +63,9 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
-    """Return the revision to upgrade from, which is normally the one stored in the database.
+    """Return the schema revision to upgrade from, which is normally the one stored in the database.
 
-    For tables created by recovery's first release, this returns `release_905cba8.REVISION`.
+    Tables of recovery's first release need a special conversion, so they get the marker `release_905cba8.REVISION`.
     """
     # The first release's tables are detected by their columns instead, because they may be labelled 0001, which is also
     # the name of a current revision.
@@ -121,9 +121,9 @@ def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target
 
 
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
-    """Raise Misconfigured if SQLite enforces a foreign key that references the tasks or inbox table.
+    """Raise Misconfigured if a SQLite upgrade could delete the application's rows through a foreign key.
 
-    An upgrade that recreates those tables would delete the application's referencing rows.
+    Some upgrades drop and recreate the tasks and inbox tables, which would cascade to rows that reference them.
     """
     # Enforcement cannot be turned off inside a transaction.
     referring = sa.text(
@@ -154,7 +154,7 @@ def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
 
 
 def _scripts_start(start: str | None) -> str | None:
-    """Return the revision that the tables will be at just before the first Alembic script runs."""
+    """Return the revision from which Alembic starts to upgrade the tables."""
     # The first release's tables are converted to revision 0001 before any script runs.
     return "0001" if start == release_905cba8.REVISION else start
 
@@ -211,7 +211,7 @@ def _inject_op(scripts: Iterable[Script], migration: MigrationContext) -> None:
 
 
 def _scripts() -> ScriptDirectory:
-    """Load a fresh copy of the revision scripts, from inside the installed package or from the root of a checkout."""
+    """Load a fresh copy of recovery's Alembic scripts from the `migrations` folder."""
     package = Path(__file__).resolve().parents[2]
     for folder in (package / "migrations", package.parent / "migrations"):
         if (folder / "env.py").is_file():

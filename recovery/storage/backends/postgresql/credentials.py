@@ -1,4 +1,4 @@
-"""Make the queue's own connections use the TLS settings and credentials of the application's engine.
+"""Make the library's own connections use the TLS settings and credentials of the application's engine.
 
 The application may use a different driver, so its connection arguments are translated to libpq options.
 """
@@ -102,7 +102,7 @@ def needs_code(engine: sa.Engine) -> bool:
 
 
 def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if the application's engine requires TLS, but the queue's URL for that server does not."""
+    """Raise Misconfigured if the application's engine requires TLS, but recovery's URL for that server does not."""
     if "sslmode" in url.query or "PGSSLMODE" in os.environ:
         return
     arguments = sqlalchemy_internals.connect_arguments(engine)
@@ -119,10 +119,10 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
 
 
 def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
-    """Make the queue's engine connect with the same arguments, such as credentials, as the application's engine.
+    """Make the library's engine connect with the same arguments, such as credentials, as the application's engine.
 
-    The application's `do_connect` listeners and password function run again for each new connection. If the queue has
-    its own URL, the options in that URL take precedence.
+    Passwords can expire, so the application's code that supplies them runs for each new connection. If the user gave
+    recovery a separate URL, the options in that URL take precedence.
     """
     arguments = sqlalchemy_internals.connect_arguments(engine)
     kept = {"options", *own.url.query} if has_own_url else set()
@@ -167,7 +167,10 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
 
 
 class _Unchanged(str):
-    """A string that marks a connection argument as untouched by the application's `do_connect` listeners."""
+    """A `str` subclass for detecting whether the application overwrites a connection argument.
+
+    The original value is wrapped in this class. If it is a plain `str` later, a `do_connect` listener has replaced it.
+    """
 
     # Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
 
@@ -175,7 +178,10 @@ class _Unchanged(str):
 
 
 def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Copy the connection arguments, and tag `options` and `server_settings` to detect if they are overwritten."""
+    """Copy the connection arguments, to pass them to the application's `do_connect` listeners.
+
+    PostgreSQL settings in the copy are wrapped in `_Unchanged`, which shows later whether a listener replaced them.
+    """
     copied = dict(arguments)
     if isinstance(options := copied.get("options"), str):
         copied["options"] = _Unchanged(options)
@@ -193,9 +199,10 @@ def _has_unchanged_options(arguments: Mapping[str, Any]) -> bool:
 def _remove_location_options(
     options: dict[str, str], url: sa.URL, in_url: Mapping[str, str], *, keeps_options: bool
 ) -> list[str]:
-    """Drop any server, database or schema chosen by a `do_connect` listener, and list the dropped options.
+    """Keep the application's `do_connect` listeners from redirecting recovery to another server, database or schema.
 
-    An application may use such a listener to connect to the current tenant, but the queue serves all tenants.
+    A listener may pick the current tenant's database, but recovery's tables serve all tenants. This deletes the
+    redirecting entries from `options`, and returns a description of each.
     """
     names = [name for name in _location_arguments(url) if options.get(name) not in (None, in_url.get(name))]
     if keeps_options and "options" in names:
@@ -234,9 +241,9 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
 
 
 class _Intercepted(BaseException):
-    """Carries the arguments that an application's `do_connect` listener passed to `dialect.connect()`.
+    """Aborts a connection attempt by the application's `do_connect` listener, and carries the attempt's arguments.
 
-    Raising it lets the queue learn those arguments, such as a password, without opening a connection.
+    This lets the library learn the password, for example, without opening a connection.
     """
 
 

@@ -1,9 +1,9 @@
-"""The SQL that takes locks and applies settings for a schema upgrade on PostgreSQL.
+"""The SQL that takes locks and applies settings, such as timeouts, for a schema upgrade on PostgreSQL.
 
-The statements are fixed in advance, so `recovery migrate --sql` can print them without a database.
+`recovery migrate --sql` prints this SQL without connecting, so building it must not need any query.
 
-The settings last for one transaction at most, which is safe behind PgBouncer. The upgrade restores the old values when
-it ends, because the application may go on using the transaction.
+The settings apply only to the upgrade's transaction, which is safe behind PgBouncer. They are restored after the
+upgrade, because the application may go on using that transaction.
 """
 
 from __future__ import annotations
@@ -157,10 +157,10 @@ def sql_to_move_misplaced_tables(connection: sa.Connection, tables: Tables) -> s
 
 
 def lacks_schema(connection: sa.Connection, schema: str | None) -> bool:
-    """Return whether the PostgreSQL schema for the queue has to be created.
+    """Return whether the PostgreSQL schema for recovery's tables has to be created.
 
-    Raises Misconfigured if no schema is selected, or the database role lacks privileges. Call this inside
-    `with exclusively(...)`, which sets the search path.
+    Call this inside `with exclusively(...)`, which sets the search path. Raises Misconfigured if there is no usable
+    schema and none can be created, for example for lack of privileges.
     """
     current, exists, may_create = connection.execute(
         sa.text(

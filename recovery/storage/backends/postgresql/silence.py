@@ -1,8 +1,8 @@
-"""Time out calls to a server that has stopped responding without closing the connection (clause 10.3).
+"""Time out queries to a PostgreSQL server that has stopped responding (clause 10.3 of the contract).
 
-A frozen server, or a network that drops all packets, leaves the connection open. A healthy server cancels every
-statement after 30 seconds, so a longer wait means that the server is unreachable. A watchdog thread then shuts down the
-socket, which makes the blocked call raise an error.
+If the server freezes or the network drops all packets, the connection stays open and a query hangs. The library sets a
+statement timeout of 30 seconds, so a healthy server responds by then. If it does not, a watchdog thread shuts down the
+socket, which makes the query raise an error.
 """
 
 from __future__ import annotations

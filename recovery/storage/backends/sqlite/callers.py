@@ -1,10 +1,10 @@
-"""Control when the application's own SQLite transactions begin and commit.
+"""Keep the application's own SQLite transactions from failing needlessly or committing too early.
 
 A SQLite transaction fails if another connection commits between its first read and its first write. Engines set up by
-`prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT. They also take the library's
-write lock before writing, as a backup for SQLite's own lock.
+`prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT. They also take a second write
+lock, because SQLite can lose its own: see `write_lock.py`.
 
-On other engines, releasing a savepoint can commit the whole transaction by accident. `keep_open` prevents that.
+Without `prepare_engine`, releasing a savepoint can commit the whole transaction. `keep_open` prevents that.
 """
 
 from __future__ import annotations
@@ -64,9 +64,9 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
 
 
 def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Take the library's file locks if a write has just revealed that the database is now in WAL mode.
+    """Take the library's file locks on a connection that was opened before the database switched to WAL mode.
 
-    Only connections opened before the switch to WAL mode need this. All others take the locks before they write.
+    The locks are normally taken before a write. Such a connection, however, may learn of the switch only by writing.
     """
     # A connection detects the switch only when it accesses the file. It cannot check before the write, because a
     # transaction that has read cannot wait for other writers.
@@ -127,9 +127,9 @@ def _on_savepoint(connection: sa.Connection, *_: Any) -> None:
 
 
 def _ends_older_savepoint(connection: sa.Connection, *_: Any) -> bool:
-    """Record the end of a savepoint, and return whether it was created before `keep_open` was called.
+    """Record the end of a savepoint, and return whether releasing it could commit the whole transaction by accident.
 
-    Releasing such a savepoint could commit the whole transaction by accident.
+    That can happen if the application created the savepoint before the library's first write in the transaction.
     """
     transaction = connection.get_transaction()
     if transaction not in _newer_savepoints:

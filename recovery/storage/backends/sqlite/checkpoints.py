@@ -60,7 +60,7 @@ class Checkpoints:
         self.set_paused(driver, is_paused=is_large and now < self._try_at)
 
     def set_paused(self, driver: Any, *, is_paused: bool) -> None:
-        """Turn automatic checkpoints off or on for the transaction that is beginning."""
+        """Turn SQLite's automatic WAL checkpoints off or on for a connection. Call this when a transaction begins."""
         self._changes = driver.total_changes
         if is_paused != self._is_paused:
             execute(driver, f"PRAGMA wal_autocheckpoint = {0 if is_paused else DEFAULT_PAGES}")

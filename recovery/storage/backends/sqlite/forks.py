@@ -27,9 +27,9 @@ _exclusive_lock = threading.Lock()
 
 
 def enter(connection: object) -> None:
-    """Mark a connection as in use, so that other threads wait for `leave` before they fork.
+    """Mark a SQLite connection as in use, so that other threads postpone forking until `leave` is called.
 
-    Blocks while another thread needs SQLite to itself, for example during a fork.
+    Blocks while another thread needs exclusive use of SQLite, for example to fork.
     """
     thread = threading.get_ident()
     while True:
@@ -42,7 +42,7 @@ def enter(connection: object) -> None:
 
 
 def leave(connection: object) -> None:
-    """Mark a connection as no longer in use. Does nothing if it was not marked as in use."""
+    """Mark a SQLite connection as no longer in use, so that it stops delaying forks. Safe to call twice."""
     _users.pop(connection, None)
 
 
@@ -59,10 +59,10 @@ def no_fork() -> Iterator[None]:
 
 @contextmanager
 def alone(patience_seconds: float) -> Iterator[None]:
-    """Try to keep other threads from using SQLite while the block runs.
+    """Try to give this thread exclusive use of SQLite within the process while the block runs.
 
-    This waits up to `patience_seconds` for them to finish, and then runs the block regardless. To avoid a deadlock, it
-    does not wait if the calling thread is itself using SQLite.
+    The block runs anyway if other threads are still busy after `patience_seconds`. A thread that is already using
+    SQLite does not wait for the others, because that could deadlock.
     """
     if threading.get_ident() in _users.copy().values():  # Another thread may be waiting for this one.
         yield

@@ -55,7 +55,7 @@ class Gaps:
             self._check_at = self._began_at + CHECK_SECONDS
 
     def note_end(self) -> None:
-        """Compute how long to pause before the next write transaction. Call this after COMMIT or ROLLBACK."""
+        """Record that a write transaction has ended. The longer it took, the longer the next write must wait."""
         if self._began_at is not None:
             self._ended_at = time.monotonic()
             self._gap_seconds = min((self._ended_at - self._began_at) * GAP_SHARE, GAP_SECONDS_MAX)
@@ -64,7 +64,7 @@ class Gaps:
 
 @cache
 def gaps_of(log: str) -> Gaps:
-    """Return the object that tracks the pauses between writes to one database file."""
+    """Return a database file's `Gaps` object, which spaces out the library's writes to let the application write."""
     del log  # The path of the write-ahead log is only the cache key.
     return Gaps()
 

@@ -1,14 +1,15 @@
 """Protect SQLite databases against the loss of their POSIX file locks. This works only on Linux.
 
-SQLite marks its files as in use with POSIX locks. A process loses these locks when any of its code closes the same
-file, and a forked child does not inherit them. Another process may then delete a write-ahead log that is still in use.
+SQLite marks its files as in use with POSIX locks. A process loses these locks when any of its code opens and closes one
+of the files. A forked child does not inherit them either. Another process may then delete a write-ahead log that is
+still in use.
 
-This module therefore duplicates the locks as open file description (OFD) locks, which have neither weakness. It uses
-SQLite's own file descriptors, so that it never has to close one.
+This module therefore duplicates the locks as open file description (OFD) locks, which survive a close or a fork. It
+borrows SQLite's file descriptors, because closing a descriptor of its own would drop SQLite's locks.
 
-A read transaction's lock cannot be duplicated, because SQLite does not reveal its position. Instead, this module sets a
-*probe*: an extra POSIX lock that is lost whenever SQLite's locks are. If the probe is gone when a read ends, the read
-is retried.
+A read transaction's lock cannot be duplicated, because SQLite does not reveal which byte it locked. To detect its loss,
+this module sets a *probe*: an extra POSIX lock that is lost whenever SQLite's locks are. If the probe is gone when a
+read ends, the read is retried.
 """
 
 from __future__ import annotations
@@ -101,10 +102,10 @@ def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
 
 
 def lock_files(path: str) -> LockedFiles:
-    """Lock a database's files, to show other processes that they are in use. `path` must be the one SQLite uses.
+    """Lock a database's files, to show other processes that they are in use.
 
-    Call this after a connection's first read, and call `unlock_files` before closing the connection. Raises Busy on a
-    timeout, and Unavailable if the files no longer exist.
+    Call this after a connection's first read, with the path that SQLite reports for the database. Call `unlock_files`
+    before closing the connection. Raises Busy on a timeout, and Unavailable if the files no longer exist.
     """
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
@@ -167,7 +168,10 @@ def had_lost_locks() -> bool:
 
 
 def restore_locks() -> None:
-    """Recover if SQLite has lost its file locks. Call this before each read transaction."""
+    """Let SQLite regain its file locks if it has lost them. Call this before each read transaction.
+
+    The locks are lost when other code in this process opens and closes one of the database's files.
+    """
     global _restore_count
     if has_lost_locks():
         # Wait for other threads' transactions to end, because SQLite reacquires its own locks only when no transaction
@@ -183,7 +187,8 @@ def restore_locks() -> None:
 def begin_read(reader: object) -> None:
     """Record that a read transaction has started. Call `restore_locks` first.
 
-    If SQLite loses its file locks during the read, they stay lost until `end_read`, so that the reader can notice.
+    A read is unreliable if SQLite loses its file locks meanwhile. Restoring the locks would hide that from the reader,
+    so no thread restores them before `end_read`.
     """
     # The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
     _reads.add(reader)
@@ -205,7 +210,7 @@ def is_replaced(files: LockedFiles) -> bool:
 def remove_old_log(files: LockedFiles) -> None:
     """Delete the `-wal` and `-shm` files of a replaced database, so that SQLite does not apply them to the new file.
 
-    The caller must run a WAL checkpoint first: the old database may only have been moved, and still needs its commits.
+    Run a WAL checkpoint first. Otherwise, an old database that was merely renamed would lose its latest commits.
     """
     with no_fork(), _guard, suppress(OSError):
         for descriptor in _open_files(files.wal)[files.wal][:1]:
@@ -234,7 +239,10 @@ def _probe(kind: int) -> bytes:
 
 
 def _lock_probe(shm: Identity) -> None:
-    """Set an extra lock on SQLite's `-shm` file. If it disappears, SQLite has lost its own file locks too."""
+    """Set an extra lock on the `-shm` file, to detect later whether SQLite has lost its file locks.
+
+    POSIX drops all of a process's locks on a file together, so this lock disappears whenever SQLite's do.
+    """
     # The file stays untracked if this process no longer has it open.
     _probes.pop(shm, None)
     for descriptor in _open_files(shm)[shm]:
@@ -256,7 +264,7 @@ def _open_files(*files: Identity) -> dict[Identity, list[int]]:
 
 
 def _check_current_files_open(files: LockedFiles) -> None:
-    """Raise Unavailable if SQLite has older, deleted `-shm` or `-wal` files open instead of the current ones."""
+    """Raise Unavailable if the `-shm` or `-wal` file was replaced after SQLite opened it."""
     if SUPPORTED and os.access(files.log, os.W_OK):
         descriptors = _open_files(files.shm, files.wal)
         if not all(any(map(_is_open_to_write, file_descriptors)) for file_descriptors in descriptors.values()):
