@@ -1,8 +1,8 @@
 """The `recovery mcp` server, whose tools let an agent send tasks, claim tasks and read results.
 
-The agent's identity comes from the server's configuration, never from the model. An interactive session claims one task
-at a time. An agent that a worker started already has a task, so it cannot claim another. It can only send tasks, which
-become children of its own task.
+An agent that a person started can claim one task at a time. An agent that a worker started already has a task, and
+cannot claim others. In both cases, the server's configuration sets the agent's principal, so the model cannot choose
+it.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Role:
 
 
 class Session:
-    """One agent's connection to the queue. It holds the agent's current claim, and sends tasks on its behalf."""
+    """The MCP server's state for one agent. It holds the agent's current claim, and sends tasks on its behalf."""
 
     def __init__(self, queue: AsyncQueue, role: Role) -> None:
         self._queue = queue
@@ -190,9 +190,9 @@ class Session:
             await self._queue.fail(claim, end["reason"], retryable=end["try_again"])
 
     async def send(self, to: str, prompt: str, data: Any, key: str | None, title: str | None = None) -> dict[str, Any]:
-        """Send a task for the agent. Return the new task's id, and whether it was a duplicate.
+        """Send a task for the agent. Return the task's id, and whether it had been sent before.
 
-        An agent that is working on a task can safely repeat an identical call: no second task is created.
+        If the agent sends the same thing twice while working on one task of its own, it is stored only once.
         """
         if to not in self._role.sends_to:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
@@ -283,7 +283,10 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 
 def hold_session(program: str) -> tuple[str, TextIO]:
-    """Choose an unused worker name for this MCP server. Return the name, and a locked file for saving its claim."""
+    """Reserve a worker name under which this MCP server can claim tasks.
+
+    Return the name, and an open file in which to save the current claim. The name is reserved until the file is closed.
+    """
     sessions = make_data_folder("sessions")
     number = 0
     # One program may run several servers, so take the first of its session files that is not locked.

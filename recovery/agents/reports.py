@@ -97,7 +97,7 @@ def events(text: str) -> list[Event]:
 
 
 def read_claude(log: Sequence[Event]) -> Report:
-    """Build a report from Claude Code's events."""
+    """Parse Claude Code's JSON output into a `Report`."""
     # The last `result` event determines the outcome. Either its `is_error` flag or its subtype can indicate failure.
     end = _last(log, "result")
     subtype = _text(end.get("subtype", "success"))
@@ -149,7 +149,7 @@ def saved_cost_of_claude(session: str) -> float | None:
 
 
 def read_codex(log: Sequence[Event]) -> Report:
-    """Build a report from the events of `codex exec --json`."""
+    """Parse the output of `codex exec --json` into a `Report`."""
     # Codex reports the answer and the end of the turn in separate events.
     end = _last(log, "turn.completed", "turn.failed")
     session = _session(log, "thread_id")
@@ -166,7 +166,7 @@ def read_codex(log: Sequence[Event]) -> Report:
 
 
 def read_codex_server(log: Sequence[Event]) -> Report:
-    """Build a report from the events that the Codex App Server client prints."""
+    """Parse the JSON output of the `codex_client` script into a `Report`."""
     # They match the events of `codex exec`, but `turn.failed` also contains the turn's status and the server's error.
     report = read_codex(log)
     end = _last(log, "turn.failed")
@@ -204,7 +204,7 @@ def _codex_reset_time(log: Sequence[Event]) -> float | None:
 
 
 def read_grok(log: Sequence[Event]) -> Report:
-    """Build a report from Grok's events."""
+    """Parse Grok's JSON output into a `Report`."""
     end = _last(log, "end")
     last = _last(log, "end", "error")
     # Grok 0.2 writes `EndTurn` instead of `end_turn`.
@@ -230,7 +230,7 @@ def read_grok(log: Sequence[Event]) -> Report:
 
 
 def read_acp(log: Sequence[Event]) -> Report:
-    """Build a report from the events of an Agent Client Protocol (ACP) agent."""
+    """Parse the JSON output of the `acp_client` script into a `Report`."""
     end = _last(log, "end")
     failure = _last(log, "error")
     message = _last_message(log)
@@ -275,7 +275,7 @@ def last_error(log: Sequence[Event]) -> str:
 
 
 def tokens(usage: Mapping[str, Any] | None) -> int | None:
-    """Add up the model's input and output tokens in an event's `usage` field. Return None if the field is empty."""
+    """Return how many input and output tokens a language model used in total, or None if `usage` is empty."""
     counts = _object(usage)
     return sum(int(_number(counts.get(name)) or 0) for name in TOKEN_COUNTS) if counts else None
 
@@ -311,7 +311,7 @@ def _list(value: object) -> list[object]:
 def _text(value: object) -> str:
     """Return the value if it is a string, or "" otherwise.
 
-    Invalid Unicode is replaced, because it cannot be stored. It occurs when JavaScript cuts an emoji in half.
+    Invalid Unicode, such as an emoji that an agent cut in half, is replaced because it cannot be stored.
     """
     return re.sub("[\ud800-\udfff]", "\ufffd", value) if isinstance(value, str) else ""
 

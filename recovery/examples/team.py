@@ -15,7 +15,7 @@ STAGE_SECONDS: Final = 2.5
 
 
 def plan(payload: dict[str, Any], task: Steps) -> str:
-    """Split a request into coding tasks, send the results for review, and ask the user whether to publish."""
+    """Split a feature into coding tasks, have the results reviewed, and ask the user whether to publish."""
     task.once(say, "I split the request into two parts.")
     changes = task.call_all([Message("code", {"prompt": part}) for part in PARTS])
     task.call("review", {"prompt": "Review both changes.", "changes": changes})

@@ -26,7 +26,7 @@ SAMPLES: Final = 2_000
 class Interval:
     """Statistics on the tasks that ended in one time interval.
 
-    `claimed` counts the tasks that a worker claimed. `waited_seconds` is the total time that they waited for a worker.
+    `claimed` is how many of them reached a worker, and `waited_seconds` is how long those had queued in total.
     """
 
     start: float
@@ -60,7 +60,7 @@ class Activity:
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
     """Return statistics on recently ended tasks, in `count` intervals of `interval_seconds` each.
 
-    Tasks in the states `expired` and `hop_limit` count as failed.
+    A task also counts as failed if it expired, or was refused because its request had grown too large or too deep.
     """
     tasks = settings.tables.tasks
     row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()

@@ -1,7 +1,7 @@
-"""Find the problems that need an operator's attention (clause 8.14).
+"""Find the problems that need an operator's attention, such as a queue without workers (contract clause 8.14).
 
-`status`, `doctor`, `show`, the web page and the metrics all report the problems that this module finds. Counting is
-done in SQL, using partial indexes. Done tasks are only sampled.
+They appear in `recovery status`, `doctor` and `show`, on the web page and in the metrics. To stay fast on large
+databases, the queries use partial indexes, and read only a sample of the successful tasks.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class Obstacle(NamedTuple):
 def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
     """Return the queues, the live workers and the problems that need attention.
 
-    If `sender` is given, the overview contains only the failures of that sender's tasks, and no queues or workers.
+    With `sender`, return nothing but the failures of that sender's tasks.
     """
     finder = _ConcernFinder(Unit(connection, settings))
     if sender is not None:
@@ -212,7 +212,7 @@ def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:
 
 
 class _RowSummary(NamedTuple):
-    """A summary of the rows that match a condition: their count, a few example task ids, and the first row's error."""
+    """The tasks or replies that a problem affects: how many, a few of their task ids, and an example error."""
 
     total: int
     task_ids: tuple[str, ...]
@@ -244,10 +244,7 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
 
     def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
-        """Report each task function whose tasks are postponed because workers have paused it.
-
-        A worker pauses a function when, for example, several of its tasks fail in a row.
-        """
+        """Report the task functions that workers have paused, as after repeated failures, and how many tasks wait."""
         if not any(status.waiting or status.later for status in queues):
             return {}
         is_held = is_put_off(self.tables, Declined.PAUSED)
@@ -284,7 +281,7 @@ class _ConcernFinder(Repository):
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
-        """Count the tasks that are waiting for the given tasks to release their keys."""
+        """Count the blocked tasks whose key is held by a task that matches `is_holder`."""
         tasks = self.tables.tasks
         line = blocked_tasks(tasks.alias("line"), tasks.c.queue, tasks.c.key).order_by(None)
         size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(tasks).scalar_subquery()
@@ -310,7 +307,7 @@ class _ConcernFinder(Repository):
         return (self.tables.tasks.c.queue == queue) & function_name(self.tables).is_not_distinct_from(function)
 
     def unknown_functions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Report the tasks that a worker released because it did not have their task function."""
+        """Report the tasks that went back in the queue because the worker's code does not define their function."""
         if not any(status.waiting or status.later for status in queues):
             return
         tasks = self.tables.tasks
@@ -335,7 +332,7 @@ class _ConcernFinder(Repository):
                 yield Concern(kinds.SCHEDULE_LEFT_BEHIND, 1, sentence, command, task_ids=(row.last_task_id,))
 
     def failures(self, sender: str | None, held: Collection[Subject] = ()) -> Iterator[Concern]:
-        """Report the failed tasks that nobody has retried or resolved, and the tasks that await another attempt."""
+        """Report the failed tasks that nobody has dealt with, and the tasks that are waiting for an automatic retry."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -380,13 +377,16 @@ class _ConcernFinder(Repository):
         return since is not None and not self.workload.done_counts(self.now - since + 1).get(subject)
 
     def _held_up_by_retries(self, is_wanted: sa.ColumnElement[bool]) -> int:
-        """Count the tasks that wait for the key of a task that keeps failing. Return 0 if there are only a few."""
+        """Count the tasks that are blocked because an earlier task with the same key keeps failing.
+
+        Return 0 if they are too few to be worth reporting.
+        """
         tasks = self.tables.tasks
         count = self._blocked_behind(has_state(self.tables, states.RETRYING) & (tasks.c.attempts > 1) & is_wanted)
         return count if count >= BEHIND_TASKS_MIN else 0
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
-        """Summarize the tasks in one state, such as `failed`, as a single problem with their most common error."""
+        """Report all matching tasks in a state such as `failed` as one problem, and quote their most common error."""
         tasks = self.tables.tasks
         condition = has_state(self.tables, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
@@ -402,7 +402,7 @@ class _ConcernFinder(Repository):
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Report the old failures that nobody has dealt with, as a single problem."""
+        """Report how many tasks failed more than a day ago and have still not been dealt with."""
         counts = {state: self._count(has_state(self.tables, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):
             ends = ", ".join(f"{count} {BAD_ENDS[state]}" for state, count in counts.items() if count)
@@ -412,7 +412,7 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.UNSETTLED, total, f"{sentence} {'it' if total == 1 else 'them'}", command)
 
     def steps(self) -> Iterator[Concern]:
-        """Report the workflows that may have skipped or repeated a side effect in the last day."""
+        """Report the last day's warnings about workflows, such as a replay that differed from the stored steps."""
         journal = self.tables.journal
         inbox = self.tables.inbox
         is_warning = journal.c.kind == sa.literal_column(f"'{WARNING}'")
@@ -502,7 +502,7 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.SCHEDULES_AHEAD, len(ahead), sentence, suggested("schedule unpause", ahead[0].name))
 
     def asking_schedules(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Report the schedules that are skipping runs until a person answers a question."""
+        """Report the schedules that are skipping runs because their last task is waiting for a person's answer."""
         if not any(status.asked for status in queues):
             return
         if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
@@ -521,7 +521,7 @@ class _ConcernFinder(Repository):
         return self.workload.last_number - self.workload.first_number >= LARGE_TASKS
 
     def _has_recent_delivery(self, outbox: sa.Table, recipient: str) -> bool:
-        """Return whether a reply or a question's notification was recently delivered to this recipient."""
+        """Return whether anything in the given table was delivered to this recipient in the last week."""
         # A sender that only uses `wait` never collects its replies, so its undelivered replies are not a problem.
         lately = (outbox.c.recipient == recipient, outbox.c.ended_at > self.now - COLLECTS_SECONDS)
         last = sa.select(outbox.c.ended_at).where(in_state(outbox, states.SENT), *lately)
@@ -553,7 +553,7 @@ class _ConcernFinder(Repository):
 
 
 def _skipped_runs(kind: str, schedules: Sequence[Schedule], obstacles: Sequence[str | None], until: str) -> Concern:
-    """Report that schedules are skipping runs. `obstacles` are the ids of the tasks that hold them up."""
+    """Build the warning that schedules will skip their runs until the tasks in `obstacles` have ended."""
     task_ids = tuple(map(str, obstacles[:EXAMPLES_MAX]))
     sentence = f"{_schedules(schedules)} will skip every run until {until}"
     return Concern(kind, len(schedules), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)

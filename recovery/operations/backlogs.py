@@ -1,4 +1,7 @@
-"""Detect backlogs that keep growing, or whose tasks will expire before they start (clause 8.14)."""
+"""Detect when workers cannot keep up with a queue (contract clause 8.14).
+
+The waiting tasks form a backlog, which is reported if it keeps growing or if tasks will expire before they start.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ UNCERTAIN_SECONDS: Final = 86_400
 
 
 class Forecast(NamedTuple):
-    """How many tasks are expected to start per second, and for how many seconds that expectation holds."""
+    """A prediction that workers will start `rate` tasks per second for the next `seconds` seconds."""
 
     rate: float
     seconds: float = math.inf
@@ -73,7 +76,7 @@ class Backlogs(Repository):
         self.now = workload.now
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus], *, has_pause: bool) -> Iterator[Concern]:
-        """Report at most one backlog problem for a queue that has active workers."""
+        """Report if a queue's workers are not keeping up, with the likely cause. Yields at most one `Concern`."""
         # Keys are also examined individually, because one key can fall behind while the rest of the queue keeps up.
         queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
@@ -90,10 +93,10 @@ class Backlogs(Repository):
                 return
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
-        """Return a queue's overall backlog, followed by the backlogs of its busiest keys.
+        """Return the backlog of the whole queue, followed by separate backlogs for up to two keys.
 
-        One key can fall behind even though the queue keeps up. At most two keys are included: the busiest overall, and
-        the busiest recently.
+        A key can fall behind even though the queue keeps up. The keys chosen are the one with the most blocked tasks,
+        and the one with the most newly blocked tasks.
         """
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
@@ -171,7 +174,10 @@ class Backlogs(Repository):
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Build the SQL condition that a task's key is held by an active task, or by one with an active call."""
+        """Build the SQL condition that a blocked task waits behind real work, and not behind a sleep or a question.
+
+        It is true if the task that holds the key, or a task that it called, is running or ready to run.
+        """
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
@@ -189,7 +195,7 @@ class Backlogs(Repository):
         return (state == states.RUNNING) | ((state == states.PENDING) & (task.c.available_at <= self.now))
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
-        """Return SQL conditions that together select the tasks in a backlog."""
+        """Return SQL conditions for the waiting tasks of a queue or key. A task needs to match only one of them."""
         tasks = self.tables.tasks
         if key is not None:
             return [self._is_blocked(queue) & (tasks.c.key == key)]
@@ -240,7 +246,10 @@ class Backlogs(Repository):
     def _add_earlier_runs(
         self, history: History, sample: Sample, is_member: sa.ColumnElement[bool], wait_seconds_max: float
     ) -> None:
-        """Add the waits of tasks that have run more than once: before the first run, and between a workflow's steps."""
+        """Add to `history` the time that retried tasks and resumed workflows spent queueing for their earlier runs.
+
+        A task's row shows only its latest run, so these times come from the journal.
+        """
         tasks = self.tables.tasks
         journal = self.tables.journal
         run = journal.alias("run")
@@ -268,9 +277,9 @@ class Backlogs(Repository):
         left_at: sa.ColumnElement[Any],
         condition: sa.ColumnElement[bool],
     ) -> list[int]:
-        """Add the sampled tasks that meet `condition` to a backlog's history.
+        """Record in `history` when each matching task in the sample started and stopped waiting.
 
-        For those that have left the backlog, return how long ago they left, in units of `STEP_SECONDS`.
+        Return how long ago the finished waits ended, in units of `STEP_SECONDS`.
         """
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
@@ -342,7 +351,10 @@ class Backlogs(Repository):
         return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)
 
     def _have_others_waited(self, queue: str, backlog: Backlog) -> bool:
-        """Return whether a task outside a key's backlog has been claimable for more than a few seconds."""
+        """Return whether tasks with other keys, or no key, have also waited a while for a worker.
+
+        If not, this key's backlog is not caused by a lack of workers.
+        """
         tasks = self.tables.tasks
         is_waiting = in_state(tasks, states.PENDING) & (tasks.c.queue == queue)
         is_late = tasks.c.available_at < self.now - STEP_SECONDS

@@ -1,4 +1,7 @@
-"""Fire the schedules that are due. Each gets its own transaction, so a broken schedule cannot block the others."""
+"""Send the tasks of schedules whose time has come.
+
+Each schedule gets its own transaction, so that a broken one cannot block the others.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +41,9 @@ class FiringResult(NamedTuple):
 
 
 def fire_schedules(transactions: Transactions, settings: Settings) -> FiringResult:
-    """Send a task for each schedule that is due. If none is due, no write transaction is opened.
+    """Send a task for each schedule whose time has come. If there is none, the database is only read.
 
-    If a schedule is locked, the others are still fired, and Busy is raised afterwards.
+    Raises Busy if another transaction has locked a schedule, but only after handling all the others.
     """
     now, upcoming = transactions.read(lambda connection: _read_upcoming(ScheduleRepository(Unit(connection, settings))))
     began = time.monotonic()

@@ -1,4 +1,4 @@
-"""Detect whether a backlog keeps growing, as opposed to staying level or draining (clause 8.14).
+"""Detect whether a backlog keeps growing, as opposed to staying level or draining (contract clause 8.14).
 
 Tasks may arrive in batches, with the backlog shrinking in between, so the last minute alone is not a reliable guide.
 Instead, a backlog counts as growing if its size keeps reaching new highs.
@@ -37,9 +37,9 @@ class Growth(NamedTuple):
 
 
 class History:
-    """Counts the tasks that entered and left a backlog in each interval of `STEP_SECONDS`.
+    """A time series of how many tasks joined and left a backlog, used to tell whether it is growing.
 
-    The counts are ordered oldest first, and cover at least one day.
+    Each list has one count per `STEP_SECONDS`, oldest first, and covers at least a day.
     """
 
     def __init__(self, oldest_wait_seconds: float) -> None:
@@ -55,16 +55,16 @@ class History:
         """The number of most recent time steps whose data is complete enough to analyze."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
-        """Record when `count` tasks arrived and when they started.
+        """Record how long ago `count` tasks joined the backlog, and how long ago they left it.
 
-        An age of 3 means `3 * STEP_SECONDS` ago. `start_age` is None if the tasks are still waiting.
+        Both ages are in units of `STEP_SECONDS`. `start_age` is None if the tasks are still waiting.
         """
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
             (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
     def limit_to(self, seconds: float) -> None:
-        """Restrict the analysis to the given number of recent seconds, because the earlier history is incomplete."""
+        """Use only the last `seconds` of this history. Call this if the older counts are incomplete."""
         self.reliable_steps = min(self.reliable_steps, max(1, int(seconds // STEP_SECONDS)))
 
     def _position(self, age: int) -> int:
@@ -76,14 +76,17 @@ class History:
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def serving_rate(self, seconds: float, extra_starts: int) -> float:
-        """Return how many tasks started per second recently, ignoring any idle time at the beginning of the period."""
+        """Estimate how many tasks the workers start per second, from the last `seconds` of history.
+
+        Unlike `start_rate`, this leaves out the time before the first task started.
+        """
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         # Measure from the first start, because there may have been no workers before it.
         first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)
         return self.start_rate(max(MINUTE_STEPS, first_age + 1) * STEP_SECONDS, extra_starts)
 
     def growth(self) -> Growth | None:
-        """Return the arrival and start rates if the backlog keeps growing, or else None."""
+        """If the backlog keeps growing, return how fast tasks arrive and how fast workers start them."""
         flows = zip(self.arrived, self.started, self.dropped, strict=True)
         sizes = list(accumulate(arrived - started - dropped for arrived, started, dropped in flows))
         reliable = range(self.steps - self.reliable_steps, self.steps)

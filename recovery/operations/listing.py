@@ -1,4 +1,4 @@
-"""Read-only helpers that look up a task, list the queues, and summarize a chain of tasks."""
+"""Read-only helpers that look up a task, list the queues, and summarize the tasks of a request."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
 
 
 def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:
-    """Return `{queue: (ended tasks, events)}`. Events are stored as tasks, so the first count includes them."""
+    """Return `{queue: (ended count, event count)}`. An event is stored as an ended task, so it is in both counts."""
     tasks = tables.tasks
     inbox = tables.inbox
     start = sa.select(sa.func.substr(inbox.c.message_id, 1, len(EVENT_PREFIX))).where(inbox.c.number == tasks.c.number)
@@ -95,9 +95,9 @@ def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict
 
 
 def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
-    """Group related tasks by their parent's id. A retry counts as a child of the task that it retries.
+    """Group a request's tasks by their parent's id, for display as a tree.
 
-    Tasks whose parent is not in the list are grouped under None.
+    A retry goes under the task that it retries. The tasks at the top of the tree go under None.
     """
     ids = {task.task_id for task in chain}
     children = defaultdict(list)

@@ -1,4 +1,4 @@
-"""Detect running tasks that seem to hang, having shown no progress for far longer than usual (clause 8.14)."""
+"""Detect running tasks that seem to hang: no progress for far longer than usual (contract clause 8.14)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,10 @@ class LongRuns(Repository):
         return ago(self.now - row.active_at) + since_progress
 
     def _hung_tasks(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
-        """Yield `(hung tasks, text about the usual run time)` for each function. The longest-stalled task is first."""
+        """Yield the tasks that seem to hang, grouped by function, with a phrase such as "export() usually takes 2 s".
+
+        Each group starts with the task that has gone the longest without progress.
+        """
         inactive = defaultdict(list)
         for row in self._inactive_tasks(condition):
             inactive[row.queue, row.function].append(row)
@@ -94,9 +97,9 @@ class LongRuns(Repository):
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
     def _longest_recent_seconds(self, queue: str, function: str | None) -> float:
-        """Return the longest of a function's last five slow but successful runs, or 0 if it has had fewer.
+        """Return how long a rare, slow function such as a nightly export may take, so that it is not reported as hung.
 
-        This keeps a job that is rare and always slow, such as a nightly export, from being reported as hung.
+        Only successes that took over six minutes count. Return the longest of the last five, or 0 if there are fewer.
         """
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at

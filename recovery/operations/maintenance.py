@@ -56,7 +56,7 @@ Sleep = Callable[[float], object]
 
 
 def purge(transactions: Transactions, settings: Settings, report: Callable[[int], object]) -> int:
-    """Delete old tasks, receipts and workers. Return how many tasks were deleted."""
+    """Delete old tasks, and old records of received replies and of workers. Return how many tasks were deleted."""
     deleted = purge_tasks(transactions, settings, report, sleep=time.sleep)
     purge_receipts_and_workers(transactions, settings)
     return deleted
@@ -103,7 +103,7 @@ def purge_tasks(
 def delete_early(
     transactions: Transactions, settings: Settings, *, until: float = math.inf, sleep: Sleep = time.sleep
 ) -> int:
-    """Delete the ended tasks whose own retention period (`keep`) has passed. Return how many were deleted."""
+    """Delete the ended tasks that were sent with `keep=SECONDS`, once that time has passed. Return how many."""
     # Check first, to avoid a write transaction when there is nothing to delete.
     if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
         return 0
@@ -122,7 +122,7 @@ def delete_early(
 def purge_receipts_and_workers(
     transactions: Transactions, settings: Settings, *, until: float = math.inf, sleep: Sleep = time.sleep
 ) -> None:
-    """Delete old receipts and old worker records. This scans the whole receipts table."""
+    """Delete old records of received replies and of workers. This scans the whole `receipts` table."""
     last: str | None = ""
     while last is not None and time.monotonic() < until:
         last, seconds = _timed_write(transactions, settings, RetentionRepository.delete_receipts_after, last)
@@ -134,7 +134,7 @@ def purge_receipts_and_workers(
 def _timed_write(
     transactions: Transactions, settings: Settings, method: Callable[[RetentionRepository, Any], R], after: Any
 ) -> tuple[R, float]:
-    """Call a `RetentionRepository` method in a write transaction. Return its result and the duration in seconds."""
+    """Delete one batch of old rows by calling `method` in a transaction. Return its result and the seconds it took."""
     began_at = time.monotonic()
     answer = transactions.write(lambda connection: method(RetentionRepository(Unit(connection, settings)), after))
     return answer, time.monotonic() - began_at if settings.clock is None else 0.0

@@ -14,7 +14,7 @@ ROUNDS_MIN: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Repeats(Generic[T]):
-    """A placeholder that stands for `count` hidden iterations of a loop. `items` has what was hidden."""
+    """A placeholder that shortens a task's displayed history. It hides `items`, which are `count` rounds of a loop."""
 
     items: Sequence[T]
     count: int

@@ -1,7 +1,7 @@
-"""Sample the tasks table for statistics: read all of the newest tasks, and progressively fewer of the older ones.
+"""Sample the tasks table, so that statistics stay fast on a large database.
 
-The cost of sampling grows only with the logarithm of the table's size. An index or a counter for done tasks would be
-exact, but would slow down every `finish`.
+All of the newest tasks are read, and ever fewer of the older ones, so the cost grows only logarithmically. Exact
+statistics would need an extra index or counter, which would slow down every task.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ THINNING: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """A sample of the tasks table, in which each row stands for `weight` tasks. A task may appear more than once."""
+    """The SQL that picks a subset of the tasks, from which statistics on all of them are estimated.
+
+    Each picked row represents `weight` tasks. The same task can be picked more than once.
+    """
 
     source: sa.FromClause
     is_chosen: sa.ColumnElement[bool]
@@ -47,12 +50,12 @@ class Sample:
 
 
 class Sampler(Repository):
-    """Builds samples of the tasks table from ranges of row numbers."""
+    """Picks the tasks from which statistics are estimated, to avoid reading the whole table."""
 
     def samples(self, first: int, last: int, exact_count: int, probe_count: int) -> Iterator[Sample]:
-        """Yield samples of the tasks numbered `first` to `last`.
+        """Yield samples that together cover the task rows `first` to `last`, newest first.
 
-        The newest `exact_count` tasks are all included. The older the other tasks are, the fewer are picked.
+        The first sample has all of the newest `exact_count` tasks. Each further sample is sparser than the one before.
         """
         tasks = self.tables.tasks
         bottom = first
@@ -70,14 +73,14 @@ class Sampler(Repository):
 
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:
-    """Return an exact sample, which contains every task that meets the condition with a weight of 1."""
+    """Return a `Sample` that includes every matching task, for statistics that must be exact."""
     return Sample(tasks, condition, sa.literal_column("1", sa.Integer), is_estimate=False)
 
 
 def _probes(bottom: int, top: int, stride: int) -> list[int]:
-    """Pick one row number to sample out of every `stride`, between `bottom` and `top`.
+    """Split the row numbers from `bottom` to `top` into blocks of `stride`, and pick one from each block.
 
-    The choice is deterministic, so that charts do not jitter between refreshes.
+    The same numbers are picked every time, so that charts do not jitter between refreshes.
     """
     blocks = range(bottom // stride, top // stride + 1)
     # Picking every nth row number would give a biased sample, for two reasons. Senders often create tasks in a
@@ -88,7 +91,7 @@ def _probes(bottom: int, top: int, stride: int) -> list[int]:
 
 
 def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Sample the tasks at the given row numbers. Where a row is missing, use the one before it."""
+    """Return a `Sample` of the tasks with the row numbers in `probes`. An unused number picks the task before it."""
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
@@ -114,7 +117,7 @@ def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     """Return a SQL condition for the tasks that workers run.
 
-    It excludes questions, events, `wait_for` steps, and tasks whose result was entered by hand.
+    It excludes the rows that represent questions, events, waits for events, and results that a person entered.
     """
     is_done_on_receipt = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt

@@ -1,4 +1,4 @@
-"""Describe the status of a task's steps for `explain`. Long values are truncated when they are read."""
+"""Describe the status of a workflow's steps, for `Queue.explain` and `recovery show`."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def _label_from_payload(payload_start: str | None) -> str | None:
 
 
 def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: RetryPlan | None) -> tuple[StepStatus, ...]:
-    """Convert the database rows of a task's steps to `StepStatus` objects, with their warnings and retry details."""
+    """Build a `StepStatus` for each stored step, including any warnings and whether a retry would run it again."""
     remarks: dict[int, list[str]] = defaultdict(list)
     for note in notes:
         if note.kind in REMARKS:
@@ -141,7 +141,7 @@ def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: Retry
 
 
 def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepStatus]:
-    """Yield the child tasks that a retry might run a second time despite `max_attempts=1`."""
+    """Yield the child tasks that were meant to run only once, but that retrying their workflow would run again."""
     uncertain = {call.task_id for call in plan.uncertain_calls()}
     for caller in plan.walk():
         if any(call.task.task_id in uncertain for call in caller.calls):
@@ -161,7 +161,7 @@ def step_lines(steps: Sequence[StepStatus]) -> Iterator[str]:
 
 
 def _comparison_key(items: Sequence[StepStatus]) -> Hashable:
-    """Return the key by which workflow steps are compared to detect a loop."""
+    """Return a value that is equal for similar workflow steps, so that the display can collapse a loop."""
     # Ignore stored values, but include answers and remarks, so that steps which differ in these stay visible.
     return frozenset(
         (

@@ -1,4 +1,4 @@
-"""Read-only statistics on each queue's throughput, and on each function's outcomes and run times (clause 8.18)."""
+"""Statistics on each queue's throughput, and on each function's outcomes and run times (contract clause 8.18)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Runs:
     """How many tasks each item of `seconds` represents. If this is empty, they all count the same."""
 
     def add(self, row: Any) -> None:
-        """Add a sampled task to the statistics. It counts as `row.weight` tasks."""
+        """Add the outcome and run time of one sampled task, which represents `row.weight` similar tasks."""
         if row.state == states.DONE:
             self.done += row.weight
             self.seconds.append(max(0.0, row.seconds))
@@ -56,7 +56,7 @@ class Runs:
             self.failed += row.weight
 
     def stats(self, function: str, *, is_estimate: bool) -> FunctionStats:
-        """Convert these statistics to an entry for `Workload.functions`."""
+        """Summarize a task function's successes, failures, and median and 95th percentile run times."""
         times = (self.percentile(50), self.percentile(95))
         return FunctionStats(function, round(self.done), round(self.failed), *times, is_estimate)
 
@@ -98,9 +98,9 @@ class WorkloadRepository(Repository):
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
-        """The time before which each queue's history has gaps, because tasks sent with `keep` were deleted early.
+        """For each queue, the time up to which statistics may miss tasks that the `keep` option has deleted.
 
-        Gaps older than the retention period are ignored.
+        A queue is omitted if those tasks would have been deleted by now anyway.
         """
         latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
@@ -147,7 +147,7 @@ class WorkloadRepository(Repository):
         return dict(usual)
 
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return the per-minute statistics that were saved when tasks were deleted early (the `keep` option)."""
+        """Return per-minute counts and run times for tasks that no longer exist because of their `keep` option."""
         affected = [queue for queue in queues if queue in self.deleted_until]
         return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
 
@@ -190,15 +190,15 @@ class WorkloadRepository(Repository):
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def exact_count(self, share: float) -> int:
-        """Return how many of the newest tasks to read in full before switching to sampling.
+        """Return how many consecutive task rows to read to measure a backlog's growth. Older rows are only sampled.
 
-        `share` is the fraction of all tasks that are relevant. The rarer they are, the more tasks must be read.
+        `share` is the fraction of recent rows that belong to the backlog. The smaller it is, the more rows are needed.
         """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
-        """Samples of the whole tasks table, densest near the newest tasks and the running ones."""
+        """The samples from which statistics are estimated. They favor tasks that recently arrived or ended."""
         tasks = self.tables.tasks
         tops = [self.last_number]
         # In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
@@ -213,10 +213,10 @@ class WorkloadRepository(Repository):
         return self.samples_from(tops, EXACT_TASKS)
 
     def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
-        """Sample the tasks table most densely just below the row numbers in `tops`, which must be descending.
+        """Sample the tasks table, concentrating on the rows of interest in `tops`, which must be in descending order.
 
-        For example, `[900, 400]` samples from row 900 down to 401, and from row 400 down to the first. Each range
-        starts with `exact_count` consecutive rows, and then thins out.
+        From each of those row numbers, `exact_count` rows are read going backwards. The remaining rows are only
+        sampled.
         """
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])

@@ -46,7 +46,10 @@ class CannotStart(Exception):
 
 
 class Client:
-    """Handles the agent's session updates and permission requests. It provides no file system or terminal access."""
+    """Receives an agent's calls: prints its progress, and answers when it asks for permission to use a tool.
+
+    ACP also lets a client offer file and terminal access to the agent. This client offers neither.
+    """
 
     def __init__(self, allowed_kinds: list[str], *, has_tools: bool) -> None:
         self._allowed_kinds = allowed_kinds
@@ -91,7 +94,7 @@ class Client:
         return schema.RequestPermissionResponse(outcome=outcome)
 
     def _merge_call(self, update: schema.ToolCallUpdate) -> dict[str, Any]:
-        """Update the remembered kind and title of an agent's tool call, and return them."""
+        """Return the kind and title of an agent's tool call, filling in omitted fields from earlier updates."""
         call = self._calls.setdefault(update.tool_call_id, {"kind": "other", "title": ""})
         has_new_title = update.title not in (None, call["title"])
         call.update(kind=update.kind or call["kind"], title=update.title or call["title"])
@@ -239,7 +242,7 @@ def modes_in_config(opened: Opened) -> dict[str, str]:
 
 
 def mcp_servers(server: dict[str, Any] | None) -> list[schema.McpServerStdio]:
-    """Convert the launch configuration of the `recovery mcp` server to ACP's list of MCP servers."""
+    """Return the list of MCP servers for the agent to start: only `recovery mcp`, or none if `server` is None."""
     if server is None:
         return []
     variables = [schema.EnvVariable(name=name, value=value) for name, value in server["env"].items()]
@@ -247,7 +250,7 @@ def mcp_servers(server: dict[str, Any] | None) -> list[schema.McpServerStdio]:
 
 
 def emit(event_type: str, **fields: Any) -> None:
-    """Print an event as one line of JSON."""
+    """Tell the worker what the agent is doing, by printing one line of JSON."""
     print(json.dumps({"type": event_type, **fields}), flush=True)  # noqa: T201 - this is a program
 
 

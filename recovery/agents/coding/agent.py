@@ -194,7 +194,7 @@ class AgentHandler:
         return result_of(report) | ({} if self._check is None else {"check": self._check.command})
 
     def _earlier_run(self, claim: Claim) -> Path | None:
-        """Return an earlier attempt's output folder, or None. Stop any `--check` command that it left running."""
+        """Return the previous attempt's output folder, if any, after stopping its leftover `--check` commands."""
         if (earlier := self._runs.earlier(claim)) is not None:
             end_checks(self._runs, earlier)
         return earlier
@@ -279,10 +279,10 @@ class AgentHandler:
         return not self._profile.applies_new_arguments and conversation.had_other_arguments(session, self._fingerprint)
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
-        """Wait for an agent that an earlier attempt started. Return its `Report`, or None if it must run again.
+        """Wait for an agent that an earlier attempt started, and return its `Report`.
 
-        Raises Suspended if the agent asked to wait for child tasks or a person. Raises Failed for a non-retryable
-        error.
+        Return None if the agent has to be started again. Raises Suspended if it asked to wait for other tasks or a
+        person, and Failed if another attempt would not help.
         """
         is_usable = self._runs.can_take_over(claim, run)
         if _run_options(run).get("step", FIRST_STEP) != conversation.next_step:
@@ -367,7 +367,7 @@ class AgentHandler:
             raise
 
     def _settle(self, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Read the `Report` of an agent that has exited, and record the agent's cost and command-line arguments."""
+        """Parse an exited agent's output into a `Report`, and record what it cost and which arguments it ran with."""
         report = self._read(run)
         session = _session_of(report, run)
         if session is not None and (fingerprint := _run_options(run).get("arguments")):
@@ -426,7 +426,10 @@ class AgentHandler:
         return "\n".join(read_stream(run / name) for name in files)
 
     def _previous_result(self, claim: Claim) -> dict[str, Any]:
-        """Return the result that this task builds on: that of the previous follow-up, or else of its parent."""
+        """Return the result of the task that this one builds on, or {} if there is none.
+
+        That is usually the parent task. With `recovery send --continue`, it is the conversation's last successful task.
+        """
         task = self._queue.task(claim.task_id)
         parent = self._queue.task(task.parent) if task and task.parent else None
         if earlier := list(History(self._queue, claim, self._name).done_tasks()):
@@ -464,7 +467,7 @@ def result_of(report: Report) -> dict[str, Any]:
 def choose_agent(
     agent: str, arguments: Sequence[str], allow: Sequence[str], mode: str | None
 ) -> tuple[str, Profile, list[str]]:
-    """Resolve an `--agent` name to the program, its profile and its arguments.
+    """Return the program, `Profile` and arguments for an `--agent` value such as `claude`.
 
     Raises Misconfigured for an unknown agent, invalid options or a missing library.
     """
@@ -493,7 +496,7 @@ def choose_agent(
 
 
 def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str]:
-    """Validate the `--allow` values, and return them as command-line options for the ACP or Codex client script."""
+    """Validate the `--allow` values and split them: `read,edit` becomes `--allow=read --allow=edit`."""
     kinds = [kind.strip() for text in ([allow] if isinstance(allow, str) else allow) for kind in text.split(",")]
     if unknown := [kind for kind in kinds if kind not in valid_kinds]:
         raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(valid_kinds)}.")

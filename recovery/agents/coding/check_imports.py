@@ -62,7 +62,7 @@ class ImportWatch:
         return None
 
     def _is_in_other_copy(self, file: Path) -> bool:
-        """Return whether a project file was imported from the wrong place: the agent's or the user's working copy."""
+        """Return whether a project file is in the agent's or the user's working copy, instead of the one under test."""
         return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:

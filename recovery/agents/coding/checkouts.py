@@ -1,4 +1,4 @@
-"""Create the temporary checkout in which `--check` tests an agent's commit (clause 15.18)."""
+"""Create the temporary checkout in which `--check` tests an agent's commit (contract clause 15.18)."""
 
 from __future__ import annotations
 
@@ -50,9 +50,9 @@ RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A temporary git worktree in which the `--check` command tests an agent's commit.
+    """A temporary copy of an agent's commit, in which the `--check` command runs.
 
-    It is not registered with the repository, so deleting its temporary folder removes it completely.
+    It is a git worktree that the repository does not know about, so deleting the folder `home` leaves nothing behind.
     """
 
     worktree: Path
@@ -93,7 +93,7 @@ class Checkout:
             warn_of_check(SPARSE_WARNING)
 
     def _fill(self, repository: Path) -> None:
-        """Add a repository's submodules and git-ignored dependencies to the checkout, from the agent's worktree."""
+        """Copy what a fresh checkout lacks from the agent's worktree: submodules, and folders like `node_modules`."""
         # `repository` is a path relative to the worktree's root.
         source = self.worktree / repository
         target = self.folder / repository
@@ -115,9 +115,9 @@ class Checkout:
         return self.folder / source.relative_to(self.worktree)
 
     def _copy(self, source: Path) -> None:
-        """Copy a file or folder from the worktree to the checkout.
+        """Copy a file or folder from the agent's worktree to this temporary checkout.
 
-        Worktree paths in symlinks and scripts are rewritten to point to the checkout.
+        Absolute paths in symlinks and installed scripts are adjusted to the new location.
         """
         handlers.raise_if_interrupted()
         target = self._target_of(source)
@@ -146,13 +146,16 @@ class Checkout:
 
 
 def warn_of_check(warning: str) -> None:
-    """Write a warning about the `--check` command to the task's log, and once to the worker's log."""
+    """Log a warning about `--check` for both the task and the worker. The worker's log omits repeated warnings."""
     warn_once(one_line(warning))
     handlers.log(f"[check] Warning: {warning}")
 
 
 def _link_into(repository: Path, checkout: Path) -> Path | None:
-    """Find a link from the checkout to a folder in the user's own working copy, and return its relative path."""
+    """Find a symlink that leads from the temporary checkout into the user's working copy, or return None.
+
+    Through such a link, `--check` could test the user's code instead of the agent's.
+    """
     for parent, folders, _ in os.walk(checkout):
         for link in filter(Path.is_symlink, (Path(parent, name) for name in folders)):
             if link.resolve().is_relative_to(repository) and not link.resolve().is_relative_to(checkout):
@@ -161,7 +164,7 @@ def _link_into(repository: Path, checkout: Path) -> Path | None:
 
 
 def nested_clones(top: Path) -> list[str]:
-    """Return the nested repositories that are not submodules. A commit has none of their files."""
+    """Return the git repositories inside `top` that are not submodules. Committing `top` leaves their files out."""
     return sorted(gitlinks(top).keys() - submodules(top).keys()) + repositories_without_commit(top)
 
 

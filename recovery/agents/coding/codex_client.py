@@ -1,7 +1,7 @@
 """Send one prompt to Codex App Server: `python codex_client.py [OPTIONS] -- codex app-server ARGUMENTS`.
 
-This script reads the prompt from standard input. It prints events in the format of `codex exec --json`, with a few
-extra fields. It runs under the supervisor process, and does not import the `recovery` package.
+This standalone script does not import `recovery`. It reads the prompt from standard input, and prints Codex's activity
+in the format of `codex exec --json`, with a few extra fields.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Thread(BaseModel):
 
 
 class Opened(BaseModel):
-    """The response to `thread/start` or `thread/resume`, which contains the thread and its settings."""
+    """Codex's response to starting or resuming a conversation: its id, and settings such as the model."""
 
     thread: Thread
     model: str | None = None
@@ -69,7 +69,7 @@ class Opened(BaseModel):
     profile: dict[str, Any] | None = Field(None, alias="activePermissionProfile")
 
     def as_request(self) -> dict[str, Any]:
-        """Convert a Codex thread's settings to the parameters of a `thread/resume` request."""
+        """Return the parameters that ask Codex to resume a conversation with these settings."""
         settings: dict[str, Any] = {
             "model": self.model,
             "modelProvider": self.provider,
@@ -203,7 +203,7 @@ class Turn:
                     return emit("turn.failed", status=ended.get("status"), error=ended.get("error"))
 
     def _report_limits(self) -> None:
-        """Print an event for each rate limit update from the Codex server."""
+        """Print Codex's updates on the account's usage limits, so that the worker knows when a limit resets."""
         # These updates are not tied to a turn, so they may be printed after the turn has ended.
         with suppress(CodexError, OSError, ValueError):
             while notification := self._client.next_notification():
@@ -227,7 +227,7 @@ class Turn:
 
 
 def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
-    """Print an event for a completed agent message or a started tool call. Tool results are omitted."""
+    """Print a line of JSON when Codex finishes a message or starts a tool call."""
     if kind == "agentMessage":
         if method == "item/completed":
             emit(
@@ -239,7 +239,7 @@ def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
 
 
 def parameters_of(notification: Notification) -> dict[str, Any]:
-    """Return a notification's parameters as a JSON dictionary, even if the library does not recognize its type."""
+    """Return the contents of a Codex server notification as a dictionary, even if its type is unknown."""
     payload = notification.payload
     if isinstance(payload, UnknownNotification):
         return dict(payload.params)
@@ -254,7 +254,7 @@ def in_background(function: Callable[[], None]) -> threading.Thread:
 
 
 def emit(event_type: str, **fields: Any) -> None:
-    """Print an event as one line of JSON."""
+    """Tell the worker what Codex is doing, by printing one line of JSON."""
     with PRINTING:
         print(json.dumps({"type": event_type, **fields}), flush=True)  # noqa: T201 - this is a program
 

@@ -1,4 +1,4 @@
-"""The agent profile for Codex App Server. The profile runs `codex_client`, which communicates with the server."""
+"""How to start Codex for `--agent codex-server`, and how to read its output."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SERVER: Final = ("--", "codex", "app-server", "{arguments}")
 
 
 def profile(options: Sequence[str]) -> Profile:
-    """Return the agent profile for Codex App Server, with the given options added to its command line."""
+    """Return the `Profile` for running Codex App Server. `options` are passed to the `codex_client` script."""
     # The error phrases of the `codex` profile are inherited. They classify the errors that have no error type.
     return replace(
         PROFILES["codex"],

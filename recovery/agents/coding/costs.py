@@ -63,9 +63,9 @@ class Spending:
         return self._report(run, usd, is_new=True)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:
-        """Return the agent's command-line arguments, with a spending limit added if the agent supports one.
+        """Return the agent's arguments, with the remaining budget added as a spending limit if the agent supports one.
 
-        The limit is the task's remaining budget, and never overrides a lower one. Raises Failed if the budget is spent.
+        If the user has set a lower limit, that one stays. Raises Failed if no budget remains.
         """
         if (cost := self._request_cost()) is None or cost.budget_usd is None:
             return list(arguments)
@@ -89,9 +89,9 @@ class Spending:
         return Failed(f"{self._name} has stopped at its budget{spent}", report.error, retryable=False)
 
     def _request_cost(self) -> RequestCost | None:
-        """Store this attempt's costs, and return how much of the budget is used. Return None if there is no budget.
+        """Return the budget and total spending of this task's request, or None if it has no budget.
 
-        The root task, its descendants and their retries all share one budget.
+        This attempt's costs are stored first, so that the total includes them.
         """
         if self._claim.budget_usd is None:
             return None

@@ -68,9 +68,9 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
-    """Convert an agent's error code to an exception, or return None if the code is not handled here.
+    """Return the exception to raise if an agent could not open a session, or gave up on its task.
 
-    This handles two cases: the agent could not open a session, or it gave up, as when the model refuses a task.
+    An agent gives up when the model refuses the task, for example. For other failures, return None.
     """
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"

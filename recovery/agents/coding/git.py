@@ -39,7 +39,7 @@ def git(folder: Path, *arguments: str) -> str:
 
 
 def git_records(folder: Path, *arguments: str) -> list[str]:
-    """Run a git command with NUL-separated (`-z`) output, and return the records with their exact file names."""
+    """Run a git command that was given `-z`, and split its output at the NUL bytes. File names stay intact."""
     return [os.fsdecode(record) for record in _run(folder, arguments).split(b"\0") if record]
 
 
@@ -58,7 +58,7 @@ def common_folder(folder: Path) -> Path:
 
 
 def gitlinks(folder: Path) -> dict[str, str]:
-    """Map the path of each submodule and nested clone in a repository's index to its commit id."""
+    """Return `{path: commit id}` for the nested repositories that git tracks, such as submodules."""
     entries = (record.split("\t", 1) for record in git_records(folder, "ls-files", "--stage", "-z"))
     return {path: facts.split()[1] for facts, path in entries if facts.startswith(GITLINK_MODE)}
 

@@ -15,10 +15,9 @@ FOLDER = os.path.dirname(__file__)  # noqa: PTH120 - importing pathlib would slo
 
 
 def report() -> None:
-    """Record where this process imported each top-level module from. This runs when the process exits.
+    """At exit, append the name and path of each imported top-level module to the file `imports`.
 
-    Each name and path is appended as a line of JSON to the file `imports`, next to this script. The worker reads that
-    file to detect whether `--check` tested the wrong copy of the project.
+    The worker reads that file to detect whether `--check` tested the wrong copy of the project.
     """
     with contextlib.suppress(Exception):  # Nothing here may change the outcome or the output of the check.
         import json  # Imported late, because the program may have a module of this name.

@@ -103,9 +103,9 @@ class Worktree:
         return is_new
 
     def _return_to_branch(self) -> None:
-        """Check out the task's branch in a leftover worktree, so that the agent can work there again.
+        """Prepare an earlier task's worktree for reuse, by checking out its branch again.
 
-        Raises Failed if the worktree's commits and the branch have diverged.
+        Raises Failed if different commits have since been added to the worktree and to the branch.
         """
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
@@ -126,7 +126,7 @@ class Worktree:
             raise Failed(remedy, str(error), retryable=False) from error
 
     def _remove_files_added_on_branch(self) -> None:
-        """Delete untracked files that would block `git checkout`, if the task's branch has identical copies."""
+        """Delete untracked files that are identical on the branch, because they would make `git checkout` fail."""
         added = ("diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", self.branch, "--")
         for name in git_records(self.folder, *added):
             if (self.folder / name).is_file():
@@ -135,10 +135,10 @@ class Worktree:
                     (self.folder / name).unlink()
 
     def _update_stale_submodules(self, earlier_commit: str, *, keeps_rollbacks: bool = False) -> None:
-        """Update the submodules that a merge or checkout has left at their version in `earlier_commit`.
+        """Update the submodules that are still at their old version, the one in `earlier_commit`.
 
-        Otherwise, the next commit would revert their update. With `keeps_rollbacks`, skip any submodule that has been
-        at the newer version, because the agent must have moved it back on purpose.
+        Git does not do this after a merge or checkout, so the next commit would downgrade them by accident.
+        `keeps_rollbacks=True` skips those that the agent downgraded on purpose.
         """
         for name, commit in self._initialized_submodules().items():
             checked_out = git(self.folder / name, "rev-parse", "HEAD")
@@ -164,7 +164,7 @@ class Worktree:
                 git(self.folder, "update-index", "--force-remove", "--", name)
 
     def _initialized_submodules(self) -> dict[str, str]:
-        """Map the path of each checked-out submodule to the commit that the index records for it."""
+        """Return `{path: commit id that git expects}` for each submodule that is checked out."""
         return {
             name: commit for name, commit in gitlinks(self.folder).items() if (self.folder / name / ".git").exists()
         }
@@ -196,9 +196,9 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """The file that marks a worktree as kept because of unsaved work.
+        """A marker file that exists if the worktree outlived its task because it held unsaved work.
 
-        The file records the worktree's HEAD, so that later commits can be detected.
+        It contains the id of the task's last commit, so that later commits can be detected.
         """
         return self.folder.with_name(f"{self.folder.name}.kept")
 
@@ -249,9 +249,9 @@ class Worktree:
         return ""
 
     def fork_point(self) -> str:
-        """Return the commit at which this worktree branched from the main checkout.
+        """Return the last commit that this worktree shares with the user's working copy.
 
-        If they have no common history, return the main checkout's HEAD.
+        If they share none, return the user's current commit.
         """
         main = git(self.repository, "rev-parse", "HEAD")
         with suppress(Failed):
@@ -281,7 +281,7 @@ class Worktree:
         return Changes(first_commit, commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
     def files_with_own_path(self, changes: Changes) -> list[str]:
-        """Return the files and links into which the agent has written this worktree's absolute path."""
+        """Return the changed files that mention this worktree's absolute path, and so may break once it is deleted."""
         search = ("diff-tree", "-r", "-z", "--name-only", f"-S{self.folder.resolve()}")
         return git_records(self.folder, *search, changes.first_commit, changes.commit)
 
@@ -323,7 +323,7 @@ class Worktree:
     def _move_branch_to(self, commit: str) -> bool:
         """Point the task's branch at a commit that the agent made on another branch. Return whether that worked.
 
-        Follow-up tasks start from the task's branch, and would otherwise miss that work.
+        A later task may continue from the task's branch, and must find the agent's work there.
         """
         with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
             tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
@@ -362,7 +362,7 @@ def _remove_worktree(repository: Path, folder: Path) -> None:
 
 
 def first_paths(paths: Sequence[str]) -> list[str]:
-    """Return the first few paths, with invalid UTF-8 replaced so that they can be stored as JSON."""
+    """Shorten a list of paths for a result or log, and replace invalid UTF-8, which JSON cannot store."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
 
@@ -427,7 +427,10 @@ def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
 
 @contextmanager
 def _lock_file(path: Path) -> Iterator[IO[str]]:
-    """Open a lock file, and unlock it after the block. Closing it is not enough if the process has forked."""
+    """Open a file for the caller to lock, and unlock it when the `with` block ends.
+
+    Merely closing the file would leave it locked if the process has forked.
+    """
     with path.open("a") as file:
         try:
             yield file
@@ -445,9 +448,9 @@ def _try_lock(file: IO[str]) -> bool:
 
 @contextmanager
 def locked(repository: Path, worktree_name: str = "") -> Iterator[None]:
-    """Lock a repository against other workers or, with a name, only one of its worktrees.
+    """Lock a git repository against other workers. If `worktree_name` is given, lock only that worktree.
 
-    Lock the repository to create or remove a worktree, because git commands fail on a partially created one.
+    Hold the repository's lock while adding or removing a worktree: git commands fail if they meet a half-made one.
     """
     with _lock_file(make_data_folder(WORKTREES) / f"{folder_key(repository)}{worktree_name}.lock") as lock:
         wait_until(lambda: _try_lock(lock), math.inf)

@@ -53,16 +53,16 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class AgentSteps:
-    """Lets an agent call child tasks or ask a person. The step is saved now, and executed after the agent exits."""
+    """Saves an agent's child tasks or question in a file, for the worker to send once the agent has exited."""
 
     run: Path
     sends_to: Sequence[str]
     asks: Sequence[str]
 
     def note(self, step: dict[str, Any], settings: Settings) -> None:
-        """Validate a step that the agent requested, and save it in a file for the worker to execute.
+        """Save the tasks or the question that the agent wants to send, for the worker to pick up later.
 
-        Raises ValueError or InvalidEnvelope for an invalid step, so that the agent can correct it immediately.
+        Raises ValueError or InvalidEnvelope if they are invalid, so that the agent can correct them right away.
         """
         new_steps.call_step("", FIRST_STEP, self._messages(step), settings)
         if self.is_noted() and self._read() != step:

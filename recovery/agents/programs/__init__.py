@@ -1,1 +1,1 @@
-"""Run an external program as a task handler, supervise its processes, and execute the steps that it requests."""
+"""Run an external program, such as a shell script, as a task handler or a workflow."""

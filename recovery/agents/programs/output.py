@@ -51,7 +51,7 @@ class Relay:
 
 
 class _FileFollower:
-    """Reads a growing file incrementally. The supervisor may truncate the file between two reads."""
+    """Reads what is appended to a file, like `tail -f`. If the file is truncated, it starts again from the top."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -71,9 +71,9 @@ class _FileFollower:
 
 
 def readable(event: Event) -> Iterator[str]:
-    """Yield log lines for the messages, tool calls and errors in an agent's event.
+    """Convert one JSON event from a coding agent to readable log lines: its messages, tool calls and errors.
 
-    Tool results are omitted, because they can contain the contents of any file.
+    Tool results are omitted, because they could reveal the contents of any file.
     """
     item = _object(event.get("item"))
     match event.get("type"):

@@ -55,9 +55,9 @@ NOT_STARTED: Final = 127
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser that raises ValueError instead of exiting.
+    """An argument parser that raises ValueError instead of exiting, so that a usage error can fail the task.
 
-    Otherwise, a script could mistake a usage error for the outcome of a command such as `recovery call`.
+    If `recovery call` just exited with an error code, its script might think that the called task had failed.
     """
 
     def error(self, message: str) -> NoReturn:
@@ -129,7 +129,7 @@ def read_request(verb: str, arguments: list[str]) -> dict[str, Any]:
 
 
 def read_lines(file: str) -> list[tuple[int, bytes]]:
-    """Return the non-blank lines of the `--each` file, with their line numbers. Raises ValueError or OSError."""
+    """Return the numbered, non-blank lines of FILE in `recovery call --each FILE`. Raises ValueError or OSError."""
     with sys.stdin.buffer if file == "-" else Path(file).open("rb") as stream:
         content = stream.read(EACH_BYTES_MAX + 1)
     if len(content) > EACH_BYTES_MAX:
@@ -174,7 +174,7 @@ def write_json(file: Path, value: object) -> None:
 
 
 def write_and_wait(file: Path, value: object, *answers: Path) -> Path:
-    """Write a JSON file for the worker, wait for one of the expected reply files, and return that file's path."""
+    """Write `value` to a file for the worker, then wait for one of the `answers` files to appear, and return it."""
     waiting = file.with_name(f"waiting-{os.getpid()}")
     waiting.touch()
     write_json(file, value)

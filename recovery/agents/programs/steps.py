@@ -1,7 +1,7 @@
-"""The worker's side of the workflow commands for scripts, such as `recovery call`.
+"""Execute workflow steps in the worker when a script runs commands such as `recovery call`.
 
-Each command describes its step in a file (see `step_commands`), and the worker executes that step. If the worker dies,
-the next worker rereads the files to catch up with the script.
+Each command describes its step in a file (see `step_commands`). If the worker dies, the next worker rereads those files
+to catch up with the script.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ Reply = dict[str, Any]
 
 
 def prepare_steps(run: Path, search_path: str | None) -> None:
-    """Create the folders and the launcher script that a program needs to use commands such as `recovery call`."""
+    """Set up a program's folder so that the program can run workflow commands such as `recovery call`."""
     for name in ("steps", "bin"):
         (run / name).mkdir()
     # The launcher runs step commands directly, to avoid importing the package. Other commands go to the full CLI.
@@ -90,9 +90,9 @@ class ProgramSteps:
         time.sleep(QUICK_POLL_SECONDS if self._quick_polls > 0 else POLL_SECONDS)
 
     def finish(self) -> None:
-        """Handle any workflow commands, such as `recovery call`, that are still pending after the program exits.
+        """After the program exits, execute any workflow steps that it asked for and that are still outstanding.
 
-        Raises Suspended if one of them has to wait. The program's own result is then ignored.
+        Raises Suspended if a step has to wait. The task then continues later, and this run's output is ignored.
         """
         self._has_ended = True
         # Start the replay, so that even a run without steps is compared with the stored steps.
@@ -115,9 +115,9 @@ class ProgramSteps:
             self._quick_polls = QUICK_POLLS
 
     def _wait_for_file(self, *files: Path) -> Generator[None, None, bool]:
-        """Wait until one of the given files exists or the program exits, and return whether `files[0]` exists.
+        """Yield until one of `files` appears or the program exits. Return whether the first of the files exists.
 
-        This generator yields between polls instead of blocking, so that the worker can keep sending heartbeats.
+        Blocking instead would make the worker look dead, and its program would be terminated.
         """
         while not (any(map(Path.exists, files)) or self._has_ended):
             self._raise_error()
@@ -214,9 +214,9 @@ class ProgramSteps:
 
 
 def _look_up_step(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
-    """Return the `Step` for a script's workflow command, after looking for it in the database.
+    """Return a workflow step with its stored result, or start the step if it is new.
 
-    This generator yields while the query is pending, so that the worker can keep sending heartbeats.
+    This yields while it waits for the database, so that the worker can keep signalling that it is alive.
     """
     replay = current_replay()
     with replay.guarded():

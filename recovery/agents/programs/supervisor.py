@@ -77,9 +77,9 @@ def main(folder: Path) -> None:
 
 
 def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any]) -> tuple[int, str | None]:
-    """Wait for the program to exit, or stop it if necessary, then terminate its remaining processes.
+    """Watch the program until it exits or has to be stopped, then terminate any processes that it left behind.
 
-    Return the exit code and the reason for stopping the program. The reason is None if it exited by itself.
+    Return its exit code and why it was stopped, which is None if it exited by itself.
     """
     log = threading.Thread(target=copy_tail, args=[program.stderr, folder / "errors"], daemon=True)
     log.start()
@@ -107,9 +107,9 @@ def copy_tail(stream: IO[bytes], file: Path) -> None:
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
-    """Lock the program's working folder if required, waiting until the folder is free.
+    """Wait for the lock that keeps two agents from working in the same folder, if this program needs it.
 
-    Return None if the program may start, or else the reason for giving up.
+    Return None when the program may start. If the wait is called off, as when the worker dies, return the reason.
     """
     if run.get("place") is None:
         return None
@@ -159,9 +159,9 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
-    """Return the seconds since the worker last touched its heartbeat file, `alive`.
+    """Return for how many seconds the worker has shown no sign of life.
 
-    Time does not count while the computer is asleep or this process is paused.
+    Time during which the computer slept or this process was frozen does not count.
     """
     seen_at = (folder / "alive").stat().st_mtime_ns
     now = time.monotonic()

@@ -1,6 +1,6 @@
 """Keep problems with the worker, such as a missing program, from using up a task's attempts.
 
-Where possible, such a problem is detected when the worker starts. If it occurs later, the task is released.
+Where possible, such a problem is detected when the worker starts. If it occurs later, the task goes back in the queue.
 """
 
 from __future__ import annotations
