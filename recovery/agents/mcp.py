@@ -28,7 +28,7 @@ from recovery.errors import Fenced, Misconfigured, NotFound, PayloadCollision, R
 from recovery.model.encoding.canonical import canonical_json, task_id
 from recovery.model.fields import as_title
 from recovery.model.messages import Claim, Task
-from recovery.model.states import TASK_ENDED
+from recovery.model.states import DONE, TASK_ENDED
 from recovery.queue.async_queue import AsyncQueue, sync_queue
 from recovery.queue.waking import AsyncAlarm
 from recovery.storage.settings import make_data_folder
@@ -224,7 +224,18 @@ class Session:
                 await asyncio.sleep(0.5)  # The worker died. Wait for another worker to take over this run.
         if refused is not None:
             refused.unlink(missing_ok=True)
-        return {"id": sent_id[:12], "sent_before": is_duplicate}
+        answer = {"id": sent_id[:12], "sent_before": is_duplicate}
+        if is_duplicate and (earlier := await self._queue.task(sent_id)) is not None:
+            state = (await self._latest_retry(earlier)).state
+            if state in TASK_ENDED and state != DONE:
+                answer["warning"] = f"That task is {state}, and will not run. To repeat it, send it with a new key."
+        return answer
+
+    async def _latest_retry(self, task: Task) -> Task:
+        """Return the newest retry of a task, or the task itself if it has not been retried."""
+        while task.retried_as and (retry := await self._queue.task(task.retried_as)) is not None:
+            task = retry
+        return task
 
     async def result(self, identity: str, wait_seconds: int) -> dict[str, Any]:
         """Wait a limited time for a task that this agent sent, and return the task's state and outcome."""
@@ -238,7 +249,7 @@ class Session:
             raise ValueError("You have sent no such task.")
         with suppress(TimeoutError):
             task = await self._queue.wait(task.task_id, min(wait_seconds, WAIT_SECONDS_MAX))
-        return answer_of(task)
+        return answer_of(await self._latest_retry(task))
 
     def _parent(self) -> Claim | None:
         if self._role.run is None:
@@ -405,8 +416,8 @@ def add_tools(server: Any, tools: Tools, role: Role) -> None:
     if role.sends_to:
         description = (
             f"Send a task to another agent. `to` is one of: {', '.join(role.sends_to)}. While you have a task "
-            "yourself, the same words are sent once. Otherwise each call sends a new task, unless it has the same key. "
-            "`title` names it for people in a few words."
+            "yourself, the same words are sent once. Otherwise each call sends a new task, unless it has the same key "
+            "and the same words. `title` names it for people in a few words."
         )
         server.add_tool(tools.send_task, description=description, annotations=harmless)
         server.add_tool(tools.get_result, annotations=harmless)

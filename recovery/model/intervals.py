@@ -46,7 +46,7 @@ class Interval:
         return float((moment // self.seconds + 1) * self.seconds)
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Summarize the scheduled times from `first` to `now`, so that missed runs can be reported."""
+        """Return the last two scheduled times between `first` and `now`, and how many came before the last."""
         latest = self.next_after(now) - self.seconds
         return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
 

@@ -44,7 +44,7 @@ class Sample:
     is_estimate: bool
 
     def restrict(self, rows: Any) -> sa.Select[Any]:
-        """Restrict a query on the tasks table to this sample, and add a `weight` column."""
+        """Limit a query to the sampled tasks, and add a `weight` column: how many tasks each row stands for."""
         weighted: sa.Select[Any] = rows.add_columns(self.weight.label("weight"))
         return weighted.select_from(self.source).where(self.is_chosen)
 

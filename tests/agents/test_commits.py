@@ -738,3 +738,17 @@ def test_15_18_the_checkout_has_a_short_path_and_its_own_turborepo_cache(shop):
     check = """test $(pwd | wc -c) -le $(wc -c < ~/place)
         test "$(dirname "$TURBO_CACHE_DIR")" = "$(dirname "$PWD")" """
     assert shop.task("", check=check).state == "done"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_a_check_that_writes_to_dev_stderr_keeps_its_output(shop):
+    assert "first\nsecond" in shop.task("", check="echo first; echo second > /dev/stderr; false").last_error
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_an_agent_of_an_embedded_worker_gets_no_token(shop, monkeypatch):
+    monkeypatch.setenv("RECOVERY_TOKEN", "hunter2")
+    shop.task("env > ~/environment")
+    assert "hunter2" not in shop.read("environment")

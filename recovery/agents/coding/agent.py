@@ -53,9 +53,11 @@ from recovery.model.messages import Claim
 from recovery.model.validation import checked_names
 from recovery.model.workflows.steps import FIRST_STEP
 from recovery.queue import Queue
+from recovery.queue.async_queue import AsyncQueue, sync_queue
 from recovery.repositories.tasks.continuations import earlier_ids
 from recovery.storage.database import url_of
 from recovery.storage.disk import write_synced
+from recovery.storage.settings import HIDDEN, SECRET_VARIABLES
 from recovery.worker.loop import logger
 
 __all__ = ["AGAIN", "REQUEST", "AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
@@ -94,7 +96,7 @@ class AgentHandler:
 
     def __init__(
         self,
-        queue: Queue,
+        queue: Queue | AsyncQueue,
         agent: str,
         arguments: Sequence[str] = (),
         *,
@@ -115,6 +117,7 @@ class AgentHandler:
         if check_copy and (check is None or repository is None):
             raise Misconfigured("--check-copy needs --check and --worktree.")
         self._fingerprint = content_hash(json.dumps(self._arguments))
+        queue = sync_queue(queue)
         self._queue = queue
         self._runs = Runs(queue)
         self._name = Path(agent).name
@@ -348,11 +351,11 @@ class AgentHandler:
             arguments = spending.limited(self._arguments)
             prompt = conversation.prompt(payload, self._instructions, resumes=resumes)
             lock = lock_of(place)
-        options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {}}
+        options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {HIDDEN: "1"}}
         options["bytes_max"] = OUTPUT_BYTES_MAX
         options |= {"chain": conversation.chain, "step": conversation.next_step, "arguments": self._fingerprint}
         options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}
-        unset = () if self._repository is None else OTHER_REPOSITORY
+        unset = [*SECRET_VARIABLES, *(() if self._repository is None else OTHER_REPOSITORY)]
         run = self._runs.start(claim, command, prompt, session=session, unset=unset, syncs_cwd=True, **options)
         self._wait(claim, conversation, spending, run)
         return run

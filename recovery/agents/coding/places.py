@@ -178,7 +178,7 @@ class Worktree:
         if commit is not None and not git(self.repository, "rev-list", "--ignore-missing", "--max-count=1", commit):
             raise Failed(
                 f"The commit {commit[:12]} is not in this repository: another machine has made it. Fetch it, then run "
-                "the task again.",
+                "the task again. If it belongs to a different project, send the task anew, without a parent.",
                 retryable=False,
             )
         has_branch = self.has_branch()

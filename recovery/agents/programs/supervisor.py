@@ -34,6 +34,8 @@ from typing import IO, Any
 POLL_SECONDS = 0.05
 POLITE_SECONDS = 1.0
 """The grace period between SIGTERM and SIGKILL."""
+OUTPUT_SECONDS = 10.0
+"""How long to wait for the end of standard output, which an unrelated process may be keeping open."""
 LOG_BYTES = 1024 * 1024
 """How many bytes of standard error to keep when the file is truncated. The file can grow to twice this size."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -83,6 +85,8 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     """
     log = threading.Thread(target=copy_tail, args=[program.stderr, folder / "errors"], daemon=True)
     log.start()
+    output = threading.Thread(target=copy_output, args=[program.stdout, folder, run], daemon=True)
+    output.start()
     why = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
         time.sleep(POLL_SECONDS)
@@ -92,7 +96,18 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
             program.wait(run["cancel_seconds"])
     end_all(str(folder), program.pid, with_children=True)
     log.join(POLITE_SECONDS)
-    return program.wait(), why
+    output.join(OUTPUT_SECONDS)
+    return program.wait(), why or run.get("output_error")
+
+
+def copy_output(stream: IO[bytes] | None, folder: Path, run: dict[str, Any]) -> None:
+    """Copy the program's standard output to its file, if it is a pipe. If that fails, record why in `run`."""
+    while stream is not None and (chunk := os.read(stream.fileno(), LOG_BYTES)):
+        try:
+            with (folder / "output").open("ab") as output:
+                output.write(chunk)
+        except OSError as error:
+            run["output_error"] = f"its output could not be stored ({error.strerror})"
 
 
 def copy_tail(stream: IO[bytes], file: Path) -> None:
@@ -129,7 +144,7 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start the program in a new process session, with its standard input and output connected to files."""
+    """Start the program in a new process session, with its standard input connected to a file."""
     inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
     environment = {**inherited, **run["environment"], MARK: str(folder)}
     if (folder / "bin").exists() and os.pathsep not in str(folder):
@@ -140,7 +155,8 @@ def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
             cwd=run["cwd"],
             env=environment,
             stdin=stdin,
-            stdout=out,
+            # A script that writes to /dev/stdout would truncate a file.
+            stdout=subprocess.PIPE if run.get("pipes_output") else out,
             stderr=subprocess.PIPE,
             start_new_session=True,
             restore_signals=True,
@@ -176,7 +192,7 @@ def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
 def end_all(mark: str, group: int, *, with_children: bool) -> None:
     """Terminate a program and every process that it started, with SIGTERM first and SIGKILL after a grace period."""
     until = time.monotonic() + POLITE_SECONDS
-    number = signal.SIGTERM
+    number: int = signal.SIGTERM
     # This covers the process group `group`, every process whose RECOVERY_RUN variable equals `mark`, and, with
     # `with_children`, all descendants of the calling process.
     while remaining := living(mark, group, with_children=with_children):
@@ -188,6 +204,8 @@ def end_all(mark: str, group: int, *, with_children: bool) -> None:
         for process_id in remaining:
             with suppress(OSError):
                 os.kill(process_id, number)
+        if number == signal.SIGTERM:
+            number = 0  # This sends nothing. A second SIGTERM would interrupt the program's cleanup.
         with suppress(ChildProcessError):
             # Only the supervisor reaps children. In a worker, this would steal other tasks' exit codes.
             while with_children and os.waitpid(-1, os.WNOHANG)[0]:

@@ -49,7 +49,7 @@ class BudgetRepository(Repository):
                 )
 
     def requests_of(self, numbers: Sequence[int]) -> list[RequestRow]:
-        """For each given task, return the number and the cost budget of its root task."""
+        """For each given task, return the row number and the cost budget of its root task."""
         requests = _requests(self.tables, is_one=len(numbers) == 1)
         return self.fetch(RequestRow, requests, **among_parameter("numbers", numbers))
 

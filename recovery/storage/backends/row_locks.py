@@ -32,7 +32,7 @@ def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
 def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: int) -> bool:
     """Run a function that locks rows, with a short lock timeout. Return False if it timed out.
 
-    The function runs in a savepoint, so the transaction stays usable after a timeout.
+    The function runs in a savepoint, so the transaction stays usable after a timeout. On SQLite it is not called.
     """
     # On SQLite, a writer already holds the lock on the whole database.
     if connection.dialect.name == "sqlite":
