@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 DESCRIPTIONS: Final = {
-    "call": "Send a task, wait for it, and print its result, or only its `answer` field. Exits with 65 if the task does not succeed.",
+    "call": "Run a task, and print its result, or only its `answer` field. Exits with 65 if it does not succeed.",
     "ask": "Ask a person, wait, and print the answer. Exits with 65 if the question expires or is cancelled.",
     "wait-for": "Wait for an event, and print its payload. Exits with 65 if no event arrives in time.",
     "sleep": "Wait without occupying a worker.",
