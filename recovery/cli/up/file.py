@@ -144,7 +144,7 @@ def load_team_and_chdir(name: str, flags: dict[str, Any]) -> TeamFile:
         if member := _member(table, shared, flags if table.kind is ServeOptions else {}, errors):
             members.append(member)
         mistakes += format_errors(table.place, table.kind, errors)
-    mistakes += _shorter_retentions(members)
+    mistakes += shorter_retentions(members)
     if not mistakes and all(isinstance(member.options, STORED) for member in members):
         mistakes.append(f"{name} starts nothing. Add a table for a worker.")
     return TeamFile(shared["url"], str(shared.get("table-prefix", "")), members, mistakes)
@@ -158,7 +158,7 @@ def format_errors(place: str, kind: type[Options], errors: Iterable[OptionError]
     ]
 
 
-def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
+def shorter_retentions(members: Iterable[Member[Options]], *, imports_apps: bool = False) -> Iterator[str]:
     """Yield errors if workers or services share a database but have different `retention` settings.
 
     The one with the shortest retention would delete tasks that the others are meant to keep.
@@ -168,7 +168,8 @@ def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
         options = member.options
         if isinstance(options, WorkOptions | ServeOptions) and member.restarts and not is_service(options.url):
             retentions = by_database.setdefault((options.url, options.table_prefix, options.schema), {})
-            retentions[member.place] = options.retention_seconds or max(RETENTION_SECONDS, _app_retention(member))
+            of_app = _app_retention(member) if imports_apps and options.retention_seconds is None else 0.0
+            retentions[member.place] = options.retention_seconds or max(RETENTION_SECONDS, of_app)
     for retentions in by_database.values():
         for place, seconds in retentions.items():
             if seconds < max(retentions.values()):

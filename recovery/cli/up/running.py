@@ -26,7 +26,7 @@ from recovery.cli.commands.work import WorkOptions
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import call_with_retry, database_options, open_database
 from recovery.cli.output.terminal import print_error
-from recovery.cli.up.file import STORED, TeamFile, format_errors, missing_dependency_warnings
+from recovery.cli.up.file import STORED, TeamFile, format_errors, missing_dependency_warnings, shorter_retentions
 from recovery.cli.up.members import Member, NamedMembers
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import is_service
@@ -77,6 +77,7 @@ def _prepare(team: TeamFile) -> list[str]:
     """
     others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())
+    mistakes = mistakes or list(shorter_retentions(team.members, imports_apps=True))
     if mistakes:
         return mistakes + _check(team.of(WorkOptions), WorkOptions.mistakes_without_database)
     if not is_service(team.url):  # After a reboot, the database server may start later than this command.
