@@ -259,3 +259,16 @@ def test_a_cancelled_next_task_gives_its_claim_back(queue, database_url, monkeyp
     task_id = queue.send("default", {}, max_attempts=1).task_id
     in_session(database_url, conversation)
     assert [(task.state, task.attempts, task.fence) for task in queue.tasks()] == [("pending", 0, 1)]
+
+
+def test_an_agent_learns_what_has_become_of_a_task_that_it_sends_again(queue, database_url):
+    async def conversation(session):
+        sent = await session.send("publish", "Publish it.", None, "issue-7")
+        (task,) = queue.tasks(queue="publish")
+        queue.cancel(task.task_id)
+        assert "is cancelled" in (await session.send("publish", "Publish it.", None, "issue-7"))["warning"]
+        queue.retry(task.task_id)
+        assert "warning" not in await session.send("publish", "Publish it.", None, "issue-7")
+        assert (await session.result(sent["id"], 0))["state"] != "cancelled"
+
+    in_session(database_url, conversation)

@@ -211,3 +211,18 @@ def test_a_program_that_cannot_be_started(command, program):
     assert ran.code != 0
     assert "./nowhere does not exist" in ran.err
     assert stored(command, task_id).fence == 0
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_a_program_gets_sigterm_only_once(command, program):
+    command.send(line("a"))
+    script = "(trap 'echo TERM >> signals' TERM; touch ready; while :; do sleep 0.02; done) &"
+    command.run(*program(f"{script} until [ -e ready ]; do sleep 0.02; done", "--once"))
+    assert (command.folder / "signals").read_text() == "TERM\n"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_a_program_is_not_run_outside_the_worktree_that_was_asked_for(command, program):
+    assert "--worktree is for --agent" in command.run(*program("true", "--once", "--worktree", ".")).err

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 
 from recovery import Busy, Message
+from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import LEASE_SECONDS
 
 ROUNDS = [5, pytest.param(100, marks=pytest.mark.release(part="soaks"))]
@@ -39,3 +40,11 @@ def test_17_3_a_resume_or_a_claim_gets_the_last_place(queue, other, rival, clock
         queue.reconcile()
         assert rival.at_once(lambda late=late: resume(late), lambda: other.claim("b")).count(None) == 1
         assert all(map(queue.cancel, task_ids))
+
+
+@only_postgresql
+def test_17_2_a_claim_does_not_lock_the_limits_of_an_empty_queue(queue):
+    queue.limit("default", rate="600/minute")
+    with queue.engine.begin() as claiming, queue.engine.begin() as other:
+        assert queue.on(claiming).claim("a") is None
+        assert other.execute(queue.settings.tables.limits.select().with_for_update(skip_locked=True)).first()

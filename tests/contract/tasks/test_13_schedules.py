@@ -259,3 +259,10 @@ def test_13_7_a_restart_does_not_put_a_declared_schedule_ahead_again(mine, open_
     mine.unpause_schedule("cron:default:sync")
     Worker(mine, app).step()
     assert after(60)
+
+
+def test_13_5_a_schedule_is_not_missed_because_others_took_long(mine, clock, after):
+    for name in "abc":
+        mine.add_schedule(name, "@daily", MESSAGE, missed="skip")
+    sa.event.listen(mine.engine, "commit", lambda _: clock.advance(40))
+    assert len(after(DAY)) == 3
