@@ -156,7 +156,8 @@ def read_codex(log: Sequence[Event]) -> Report:
     if end.get("type") != "turn.completed":
         began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
         # Codex reports a command only after starting it, so a command may have run unreported.
-        began |= not end and bool(_last(log, "turn.started"))
+        was_cut_short = not end or end.get("status") == "interrupted"
+        began |= was_cut_short and bool(_last(log, "turn.started"))
         error = last_error(log)
         return Report(None, session, error=error, status=_status(error), began=began, has_ending=bool(end))
     items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]
