@@ -65,11 +65,16 @@ class Sampler(Repository):
             bottom = self.execute(oldest_exact).scalar() or first
         yield complete_sample(tasks, tasks.c.number.between(bottom, last))
         stride = FIRST_STRIDE
+        probes = []
+        strides = {}
         while bottom > first:
             top = bottom - 1
             bottom = max(first, bottom - stride * probe_count)
-            yield _thin_sample(tasks, _probes(bottom, top, stride), stride, first)
+            probes += _probes(bottom, top, stride)
+            strides[bottom] = stride
             stride *= THINNING
+        if strides:
+            yield _thin_sample(tasks, probes, strides, first)
 
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:
@@ -90,16 +95,25 @@ def _probes(bottom: int, top: int, stride: int) -> list[int]:
     return [number for number in numbers if bottom <= number <= top]
 
 
-def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Return a `Sample` of the tasks with the row numbers in `probes`. An unused number picks the task before it."""
+def _thin_sample(tasks: sa.Table, probes: list[int], strides: dict[int, int], first: int) -> Sample:
+    """Sample the tasks whose row numbers are in `probes`. If a number has no task, take the task before it.
+
+    `strides` maps the lowest number of each range, newest range first, to the distance between its probes.
+    """
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
     preceding = first_by(sa.select(number).where(number <= probe), number.desc()).label("number")
     following = first_by(sa.select(number).where(number > probe), number).label("following")
-    hits = sa.select(preceding, following).select_from(values).cte("hits").prefix_with("MATERIALIZED")
+    ranges = ((probe >= sa.literal(bottom, sa.BigInteger), float(stride)) for bottom, stride in strides.items())
+    hits = (
+        sa.select(preceding, following, sa.case(*ranges).label("stride"))
+        .select_from(values)
+        .cte("hits")
+        .prefix_with("MATERIALIZED")
+    )
     # A task that precedes a gap in the numbers is more likely to be picked, so it gets a proportionally lower weight.
-    weight = sa.literal(float(stride), sa.Double) / sa.cast(hits.c.following - hits.c.number, sa.Double)
+    weight = hits.c.stride / sa.cast(hits.c.following - hits.c.number, sa.Double)
     source = hits.join(tasks, is_same(tasks.c.number, hits.c.number))
     return Sample(source, hits.c.number >= first, weight, is_estimate=True)
 
