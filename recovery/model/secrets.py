@@ -62,14 +62,15 @@ def masked_error(error: str, secrets: Collection[str]) -> str:
 def secret_strings(payload: Any) -> list[str]:
     """Return the strings in a payload that an error message must not show."""
     secrets = []
-    pending = [(payload, False)]
-    while pending:
-        value, is_secret = pending.pop()
-        if isinstance(value, dict):
-            pending += [(item, is_secret or _is_secret_name(name)) for name, item in value.items()]
-        elif isinstance(value, list):
-            pending += [(item, is_secret) for item in value]
-        elif is_secret and isinstance(value, str) and len(value) >= SECRET_CHARACTERS_MIN:
+    values = [(payload, False)]
+    for value, is_secret in values:  # The list grows during the loop. This runs for every task, so it must be quick.
+        if type(value) is dict:
+            for name, item in value.items():
+                if type(item) is not int:
+                    values.append((item, is_secret or _is_secret_name(name)))
+        elif type(value) is list:
+            values += [(item, is_secret) for item in value]
+        elif is_secret and type(value) is str and len(value) >= SECRET_CHARACTERS_MIN:
             secrets.append(value)
     return secrets
 

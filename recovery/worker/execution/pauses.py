@@ -161,7 +161,9 @@ class Health:
 
     def count_success(self, now: float) -> bool:
         """Record a successful attempt. Return True if this resumes a queue or function that failures had paused."""
-        if self.failed_ids and not self.is_failing:
+        if not self.failed_ids:
+            return False
+        if not self.is_failing:
             self.scattered_until = now + SCATTERED_SECONDS
         return self._recover()
 
