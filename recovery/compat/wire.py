@@ -92,7 +92,7 @@ def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str |
 def without_traces(body: Any) -> Any:
     """Remove the `traceparent` fields from an HTTP request body, for an old service (protocol 1, release 2c0ea14).
 
-    That service does not support tracing. The library added the fields by itself, so they should not fail the call.
+    That service does not support tracing. The user did not ask for these fields, so they must not make a call fail.
     """
     if isinstance(body, list):
         return list(map(without_traces, body))

@@ -681,9 +681,8 @@ def test_15_16_a_result_names_the_branch_that_a_follow_up_uses(shop):
     (shop.folder / "reviewed").touch()
     shop.commit(shop.folder)
     git(shop.folder, "switch", "-q", "-")
-    second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
-    shop.work("touch footer", check="test -e cart && test -e reviewed")
-    assert shop.queue.task(second_id).result["branch"] == first.result["branch"]
+    second = follow_up(shop, first, check="test -e cart && test -e reviewed")
+    assert second.result["branch"] == first.result["branch"]
 
 
 @on_sqlite

@@ -65,8 +65,8 @@ def next_step(body: dict[str, Any]) -> dict[str, Any]:
         done += message.get("type") == "function_call_output"
         done += sum(part.get("type") == "tool_result" for part in parts if isinstance(part, dict))
         # A new session's prompt quotes the scripts of earlier tasks, with their quotation marks escaped.
-        if message.get("role") == "user" and (found := re.search(r'SCRIPT (\[)\{"', texts(content))):
-            steps, end = json.JSONDecoder().raw_decode(texts(content), found.start(1))
+        if message.get("role") == "user" and (script := re.search(r'SCRIPT (\[)\{"', texts(content))):
+            steps, end = json.JSONDecoder().raw_decode(texts(content), script.start(1))
             steps, done = (
                 [step for step in steps if "until" not in step or step["until"] not in texts(content)[end:]],
                 0,

@@ -167,7 +167,8 @@ class AgentHandler:
                 return result | worktree.close(keeps_branch=keeps_branch or bool(result["changed_files"]))
         except Failed as error:
             branch = worktree.current_branch()
-            place = f"; its work is {f'on the branch {branch}, ' if branch else ''}in {worktree.folder}"
+            on_branch = f"on the branch {branch}, " if branch else ""
+            place = f"; its work is {on_branch}in {worktree.folder}"
             error.args = (error.summary + place + str(error).removeprefix(error.summary),)
             raise
 

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery.errors import Busy, Misconfigured
 from recovery.storage.backends.sqlite import locks
 from recovery.storage.backends.sqlite.backend import create_file, module_of
-from recovery.storage.backends.sqlite.drivers import BUSY, LOCKED, make_durable
+from recovery.storage.backends.sqlite.drivers import BUSY, LOCKED, make_durable, primary_code
 from recovery.storage.backends.sqlite.forks import no_fork
 from recovery.storage.disk import sync
 
@@ -77,16 +77,12 @@ def _copy(driver: Any, file: Path) -> None:
     try:
         driver.execute("VACUUM INTO ?", (str(file),))  # This leaves out free pages, and notices damage.
     except driver.OperationalError as error:
-        if _code_of(error) != sqlite3.SQLITE_ERROR:
+        if primary_code(error) != sqlite3.SQLITE_ERROR:
             raise
         # VACUUM cannot recreate a table that uses a SQL function of the application. Copy the pages instead.
         with closing(type(driver)(str(file))) as copy:
             driver.backup(copy)
             copy.execute("PRAGMA journal_mode = DELETE")
-
-
-def _code_of(error: Exception) -> int:
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
 def copy_file(url: sa.URL, source: Path, file: Path) -> None:
@@ -121,9 +117,9 @@ def replace(url: sa.URL, source: Path, target: Path) -> None:
                 prepared.backup(connection)
                 connection.execute("PRAGMA journal_mode = WAL")
         except module.DatabaseError as error:
-            if _code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            if primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
                 raise Misconfigured(TARGET_DAMAGED) from error
-            if _code_of(error) not in (BUSY, LOCKED):
+            if primary_code(error) not in (BUSY, LOCKED):
                 raise
             is_alone = False
     if is_alone:
