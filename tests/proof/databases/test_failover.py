@@ -35,7 +35,8 @@ def test_9_3_under_load(tmp_path):
 
 def some_messages(primary):
     """Return when more messages have arrived than all senders can have in flight, so that some are acknowledged."""
-    inbox = primary.ask("SELECT tablename FROM pg_tables WHERE tablename LIKE '%inbox'")
+    # The table with the longer name holds the torture's copies of deleted rows.
+    inbox = primary.ask("SELECT tablename FROM pg_tables WHERE tablename LIKE '%inbox' ORDER BY length(tablename)")
     count = f"SELECT count(*) FROM {inbox} WHERE sender = '{SENDER}' AND message_id ~ '^[^:]+:[0-9]+$'"
     before = primary.ask(count)
     until(lambda: primary.ask(count) > before + 40)
