@@ -23,7 +23,7 @@ from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
 from recovery.operations.sampling import Sample, complete_sample, is_work
 from recovery.operations.workload import MINUTE, WorkloadRepository
-from recovery.repositories.base import Repository, first_by
+from recovery.repositories.base import Repository, cached_alias, first_by
 from recovery.repositories.deleted_runs import DROPPED, DeletedRunRepository
 from recovery.repositories.entries import TASK, Kind
 from recovery.repositories.keys import SEPARATOR
@@ -179,9 +179,9 @@ class Backlogs(Repository):
         It is true if the task that holds the key, or a task that it called, is running or ready to run.
         """
         keys = self.tables.task_keys
-        holder = self.tables.tasks.alias("holder")
+        holder = cached_alias(self.tables.tasks, "holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
-        call = self.tables.tasks.alias("call")
+        call = cached_alias(self.tables.tasks, "call")
         is_open_call = (call.c.caller == holder.c.number) & call.c.ended_at.is_(None)
         active_call = sa.select(call.c.caller).where(is_open_call, self._is_active(call)).limit(1).scalar_subquery()
         # If the task that holds the key is sleeping instead, more workers would not help the tasks behind it.
@@ -252,7 +252,7 @@ class Backlogs(Repository):
         """
         tasks = self.tables.tasks
         journal = self.tables.journal
-        run = journal.alias("run")
+        run = cached_alias(journal, "run")
         is_earlier = (journal.c.number == run.c.number, journal.c.subject == TASK, journal.c.fence < run.c.fence)
         previous_end = first_by(
             sa.select(journal.c.ended_at).where(*is_earlier), journal.c.fence.desc()
@@ -288,10 +288,10 @@ class Backlogs(Repository):
         kinds_of_wait = (rows.arrival_age, rows.start_age, rows.was_dropped)
         counts = sa.select(sa.func.sum(rows.weight).label("total"), *kinds_of_wait)
         groups: Any = self.execute(counts.group_by(*kinds_of_wait)).all()
-        for group in groups:
-            history.add(group.total, group.arrival_age, group.start_age, was_dropped=group.was_dropped)
-            history.is_estimate |= sample.is_estimate
-        return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
+        for count, arrived_steps_ago, left_steps_ago, is_dropped in groups:
+            history.add(count, arrived_steps_ago, left_steps_ago, was_dropped=is_dropped)
+        history.is_estimate |= sample.is_estimate and bool(groups)
+        return [max(0, int(steps_ago)) for _, _, steps_ago, _ in groups if steps_ago is not None]
 
     def _expiring(self, status: QueueStatus, backlog: Backlog, forecast: Forecast) -> int:
         """Estimate how many waiting tasks will expire before they start."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
-from recovery.repositories.base import Repository, first_by
+from recovery.repositories.base import Repository, cached_alias, first_by
 from recovery.repositories.entries import first_claimed_at
 from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values
@@ -46,7 +47,9 @@ class Sample:
     def restrict(self, rows: Any) -> sa.Select[Any]:
         """Limit a query to the sampled tasks, and add a `weight` column: how many tasks each row stands for."""
         weighted: sa.Select[Any] = rows.add_columns(self.weight.label("weight"))
-        return weighted.select_from(self.source).where(self.is_chosen)
+        weighted = weighted.select_from(self.source).where(self.is_chosen)
+        # OFFSET stops the planner from inlining this query, which would repeat the weight's lookup at each use.
+        return weighted.offset(sa.literal_column("0")) if self.is_estimate else weighted
 
 
 class Sampler(Repository):
@@ -102,20 +105,23 @@ def _thin_sample(tasks: sa.Table, probes: list[int], strides: dict[int, int], fi
     """
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
-    number = tasks.alias("near").c.number
-    preceding = first_by(sa.select(number).where(number <= probe), number.desc()).label("number")
-    following = first_by(sa.select(number).where(number > probe), number).label("following")
+    number = cached_alias(tasks, "near").c.number
+    preceding = _nearest(number, probe, first_by(sa.select(number).where(number < probe), number.desc()))
     ranges = ((probe >= sa.literal(bottom, sa.BigInteger), float(stride)) for bottom, stride in strides.items())
-    hits = (
-        sa.select(preceding, following, sa.case(*ranges).label("stride"))
-        .select_from(values)
-        .cte("hits")
-        .prefix_with("MATERIALIZED")
-    )
+    picks = sa.select(preceding.label("number"), sa.case(*ranges).label("stride")).select_from(values)
+    hits = picks.cte("hits").prefix_with("MATERIALIZED")
+    following = _nearest(number, hits.c.number + 1, first_by(sa.select(number).where(number > hits.c.number), number))
     # A task that precedes a gap in the numbers is more likely to be picked, so it gets a proportionally lower weight.
-    weight = hits.c.stride / sa.cast(hits.c.following - hits.c.number, sa.Double)
+    weight = hits.c.stride / sa.cast(following - hits.c.number, sa.Double)
     source = hits.join(tasks, is_same(tasks.c.number, hits.c.number))
     return Sample(source, hits.c.number >= first, weight, is_estimate=True)
+
+
+def _nearest(
+    number: sa.ColumnElement[int], wanted: sa.ColumnElement[int], search: sa.Select[Any]
+) -> sa.ColumnElement[int]:
+    """Return SQL for the wanted row number if it exists, and otherwise for the result of the slower search."""
+    return sa.func.coalesce(sa.select(number).where(number == wanted).scalar_subquery(), search.scalar_subquery())
 
 
 def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement[bool]:
@@ -137,6 +143,7 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
 
 
+@cache
 def first_due_at(tables: Tables) -> sa.ColumnElement[float]:
     """Return a SQL expression for the time at which a task first became claimable."""
     tasks = tables.tasks

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import accumulate, pairwise, zip_longest
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -46,14 +46,14 @@ class Runs:
     weights: list[float] = field(default_factory=list)
     """How many tasks each item of `seconds` represents. If this is empty, they all count the same."""
 
-    def add(self, row: Any) -> None:
-        """Add the outcome and run time of one sampled task, which represents `row.weight` similar tasks."""
-        if row.state == states.DONE:
-            self.done += row.weight
-            self.seconds.append(max(0.0, row.seconds))
-            self.weights.append(row.weight)
+    def add(self, state: str, seconds: float, weight: float) -> None:
+        """Add the outcome and run time of one sampled task, which represents `weight` similar tasks."""
+        if state == states.DONE:
+            self.done += weight
+            self.seconds.append(max(0.0, seconds))
+            self.weights.append(weight)
         else:
-            self.failed += row.weight
+            self.failed += weight
 
     def stats(self, function: str, *, is_estimate: bool) -> FunctionStats:
         """Summarize a task function's successes, failures, and median and 95th percentile run times."""
@@ -62,9 +62,12 @@ class Runs:
 
     def percentile(self, percent: int) -> float | None:
         """Return the given percentile of the run times, or None if there are no run times."""
-        runs = sorted(zip_longest(self.seconds, self.weights, fillvalue=1.0))
-        totals = list(accumulate(float(weight) for _, weight in runs))
-        return runs[bisect_left(totals, percent / 100 * totals[-1])][0] if runs else None
+        if not self.seconds:
+            return None
+        order = sorted(range(len(self.seconds)), key=self.seconds.__getitem__)
+        weights = self.weights or [1.0] * len(order)
+        totals = list(accumulate([weights[index] for index in order]))
+        return self.seconds[order[bisect_left(totals, percent / 100 * totals[-1])]]
 
 
 def workload(connection: sa.Connection, settings: Settings) -> Workload:
@@ -135,12 +138,16 @@ class WorkloadRepository(Repository):
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
         """Return the run times of a sample of successful tasks, grouped by queue and function."""
         tasks = self.tables.tasks
-        before_waits = longest_earlier_run(self.tables).label("earlier")
-        runs = self._runs().add_columns(before_waits).where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
-        rows = {row.number: row for sample in self._samples for row in self.execute(sample.restrict(runs))}
+        earlier_run = sa.case((tasks.c.fence > 1, longest_earlier_run(self.tables)))
+        runs = self._runs(tasks.c.number, tasks.c.queue, earlier_run)
+        runs = runs.where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
         usual = defaultdict[tuple[str, str | None], Runs](Runs)
-        for row in rows.values():
-            usual[row.queue, row.function].seconds.append(max(0.0, row.seconds, row.earlier or 0.0))
+        seen_numbers = set()
+        for sample in self._samples:
+            for function, seconds, number, queue, earlier_seconds, _ in self._read(sample, runs):
+                if number not in seen_numbers:
+                    seen_numbers.add(number)
+                    usual[queue, function].seconds.append(max(0.0, seconds, earlier_seconds or 0.0))
         for row in self.deleted_runs(queues):
             typical_count = min(int(row.run_count), DELETED_RUNS_PER_MINUTE_MAX) - 1
             usual[row.queue, row.function].seconds += [row.median_seconds] * typical_count + [row.longest_seconds]
@@ -155,8 +162,10 @@ class WorkloadRepository(Repository):
         """Count the tasks that succeeded in the last `seconds`, by queue and function, including deleted tasks."""
         tasks = self.tables.tasks
         counts = defaultdict[tuple[str, str | None], float](float)
-        for _, row in self._ended(self._samples, tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds):
-            counts[row.queue, row.function] += row.weight
+        runs = self._runs(tasks.c.queue).where(tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds)
+        for sample in self._samples:
+            for function, _, queue, weight in self._read(sample, runs):
+                counts[queue, function] += weight
         for row in self.deleted_runs(list(self.deleted_until), self.now - seconds):
             counts[row.queue, row.function] += float(row.run_count)
         return counts
@@ -168,26 +177,30 @@ class WorkloadRepository(Repository):
         # Failures are rare, so a sample would miss them. Read them all through their index.
         some_failures = sa.select(tasks.c.number).where(is_bad, is_recent).limit(EXACT_TASKS + 1).subquery()
         are_few = self.execute(sa.select(sa.func.count()).select_from(some_failures)).scalar_one() <= EXACT_TASKS
-        rows = list(self._ended([complete_sample(tasks, is_bad)], is_recent)) if are_few else []
+        recent = self._runs(tasks.c.state).where(is_recent)
+        rows = self._read(complete_sample(tasks, is_bad), recent) if are_few else []
         sampled = [states.DONE] if are_few else [states.DONE, *states.TASK_BAD_ENDS]
-        rows += self._ended(self._samples, is_recent, tasks.c.state.concat("").in_(sampled))
-        is_estimate = any(sample.is_estimate for sample, _ in rows)
+        is_estimate = False
+        for sample in self._samples:
+            if sampled_rows := self._read(sample, recent.where(tasks.c.state.concat("").in_(sampled))):
+                rows += sampled_rows
+                is_estimate |= sample.is_estimate
         functions = defaultdict[str, Runs](Runs)
-        for _, row in rows:
-            if row.function is not None:
-                functions[row.function].add(row)
+        for function, seconds, state, weight in rows:
+            if function is not None:
+                functions[function].add(state, seconds, weight)
         stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
         return sorted(stats, key=lambda function: (-function.failed, -function.done, function.function))
 
-    def _runs(self) -> sa.Select[Any]:
+    def _runs(self, *columns: sa.ColumnElement[Any]) -> sa.Select[Any]:
+        """Select each task's function name and run time, followed by the given columns."""
         tasks = self.tables.tasks
-        seconds = (tasks.c.ended_at - tasks.c.claimed_at).label("seconds")
-        runs = sa.select(tasks.c.number, tasks.c.queue, tasks.c.state, function_name(self.tables), seconds)
-        return runs.where(is_work(tasks))
+        seconds = tasks.c.ended_at - tasks.c.claimed_at
+        return sa.select(function_name(self.tables), seconds, *columns).where(is_work(tasks))
 
-    def _ended(self, samples: Sequence[Sample], *conditions: sa.ColumnElement[bool]) -> Iterator[tuple[Sample, Any]]:
-        runs = self._runs().where(*conditions)
-        return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
+    def _read(self, sample: Sample, query: sa.Select[Any]) -> list[Any]:
+        """Run a query on a sample. The last column of each row is its weight."""
+        return list(self.execute(sample.restrict(query)).all())
 
     def exact_count(self, share: float) -> int:
         """Return how many consecutive task rows to read to measure a backlog's growth. Older rows are only sampled.

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from itertools import islice
 from typing import Any, Final
 
@@ -177,6 +178,7 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
     return condition
 
 
+@cache
 def function_name(tables: Tables) -> sa.Label[str | None]:
     """Build an SQL column with the name of a task's function, or NULL if it has none."""
     inbox = tables.inbox.alias("named")
@@ -188,12 +190,14 @@ def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
     return text_after(payload, sa.literal_column(f"""'{canonical_json(FUNCTION_KEY)}:"'"""))
 
 
+@cache
 def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
     """Build a subquery for the reason why a task ended unsuccessfully, as JSON."""
     outbox = tables.outbox.alias("reasons")
     return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
 
 
+@cache
 def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
     """Build an SQL expression for why a task's last attempt failed, as reported by its worker.
 
@@ -266,6 +270,7 @@ def _in_any_case(character: str) -> str:
     return f"[{''.join(letters)}]" if len(letters) > 1 else re.escape(character)
 
 
+@cache
 def has_state(tables: Tables, state: str) -> sa.ColumnElement[bool]:
     """Build the SQL condition that a task is in the given state. `open` and `retrying` are accepted too.
 

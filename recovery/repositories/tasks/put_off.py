@@ -7,6 +7,7 @@ postponed tasks claimable again.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
 import sqlalchemy as sa
 
@@ -74,6 +75,7 @@ def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
     return sa.select(journal.c[column]).where(*is_last).limit(1).scalar_subquery()
 
 
+@cache
 def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
     """Build the SQL condition that a worker has postponed a task instead of running it.
 
@@ -83,6 +85,7 @@ def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
     return was_given_back & (of_last_attempt(tables, "kind") == str(kind))
 
 
+@cache
 def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
     """Build an SQL expression for the timestamp at which a task began to wait for a worker."""
     tasks = tables.tasks
