@@ -212,10 +212,10 @@ class App:
 
     - `session`: a `sessionmaker`, `async_sessionmaker` or `scoped_session`. The App uses its database, and functions
       with `session=True` get their sessions from it. You can also assign `app.session` later.
-    - `url`: the App's database or service, if it has no sessions. With neither, the default of `Queue.open` applies.
+    - `url`: the database or service to use instead of `session`. With neither, the default of `Queue.open` applies.
     - `principal`: the sender name on the tasks that the App sends.
-    - `defaults`: default options for every `@app.task` and `app.queue`, such as `dict(keep="1h")`. An option that you
-      pass there overrides its default. The defaults also apply to `@app.handler`, if it has the same option.
+    - `defaults`: default options for every `@app.task` and `app.queue`, such as `dict(keep="1h")`. Each function can
+      override them. The defaults also apply to `@app.handler`, if it has the same option.
     - `carry`: context variables, such as a request id, whose values are sent as strings with each task. The worker sets
       the variables to those strings while it runs the task and its hooks.
     - `check_arguments`: the default for `@app.task(check_arguments=...)`.
@@ -350,15 +350,15 @@ class App:
         approval_valid_seconds: Duration | None = None,
         **unknown: object,
     ) -> Any:
-        """Register the decorated function, plain or async, as a task function. Raises Misconfigured.
+        """Register the decorated function, plain or async, as a task function.
 
-        To have a worker call the function, send it: `export.send(user_id=7)`.
+        To have a worker call the function, send it: `export.send(user_id=7)`. An invalid option raises Misconfigured.
 
         - `name`: identifies the function in messages. The default is its own name, without the module.
         - `aliases`: former names, so that tasks sent before a rename still run.
         - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages.
         - `check_arguments`: what to do with an argument that does not match its type annotation. The default, "raise",
-          rejects it. "warn" gives a warning, and passes on a JSON value that cannot be converted as it is.
+          rejects it. "warn" gives a warning, and the function receives the unconverted JSON value.
         - `permanent`: exception classes that fail the task without further attempts.
         - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
         - `every`: instead of `cron`, an interval of at least five seconds, such as `"90s"`.

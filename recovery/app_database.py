@@ -179,9 +179,9 @@ class AppDatabase:
         raise error
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
-        """Run a queue operation, such as a send, as part of the running task function's transaction.
+        """Run a queue operation, such as a send, in the transaction of the current task.
 
-        If there is no suitable transaction to join, the operation commits by itself.
+        If the task has no session on this database, the operation commits by itself.
         """
         session = self._session_to_join(queue)
         return call(queue) if session is None else session.send(queue, call, must_join=must_join)

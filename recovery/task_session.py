@@ -200,7 +200,10 @@ class TaskSession:
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Warn if a rollback discards a task function's messages after it has committed rows in another session."""
+        """Warn if rolling back the task's session leaves its work half committed.
+
+        That happens if another session has committed rows, but the messages about those rows are now discarded.
+        """
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
 

@@ -386,7 +386,7 @@ class _ConcernFinder(Repository):
         return count if count >= BEHIND_TASKS_MIN else 0
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
-        """Report all matching tasks in a state such as `failed` as one problem, and quote their most common error."""
+        """Summarize the tasks in the given state as one concern, which quotes their most common error."""
         tasks = self.tables.tasks
         condition = has_state(self.tables, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at

@@ -195,7 +195,7 @@ class Backlogs(Repository):
         return (state == states.RUNNING) | ((state == states.PENDING) & (task.c.available_at <= self.now))
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
-        """Return SQL conditions for the waiting tasks of a queue or key. A task needs to match only one of them."""
+        """Return SQL conditions that together select a queue's waiting tasks, optionally only those with `key`."""
         tasks = self.tables.tasks
         if key is not None:
             return [self._is_blocked(queue) & (tasks.c.key == key)]

@@ -203,9 +203,9 @@ class WorkloadRepository(Repository):
         return list(self.execute(sample.restrict(query)).all())
 
     def exact_count(self, share: float) -> int:
-        """Return how many consecutive task rows to read to measure a backlog's growth. Older rows are only sampled.
+        """Return how many rows to read in full, instead of sampling them, when analyzing a backlog.
 
-        `share` is the fraction of recent rows that belong to the backlog. The smaller it is, the more rows are needed.
+        `share` is the fraction of recent rows that belong to the backlog. A small share needs more rows.
         """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 

@@ -83,7 +83,7 @@ class DeliveryAttempt:
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     def settle(self, settle: Callable[..., str]) -> Dispatched:
-        """Store the outcome of this attempt by calling `settle`, which is normally `Queue.settle`."""
+        """Store the outcome of this attempt through the given callback, which is normally `Queue.settle`."""
         state = settle(self._claimed, **self.outcome.settled())
         return Dispatched(self._claimed.reply_id, state, self.outcome.duplicate)
 

@@ -145,5 +145,5 @@ class DeletedRunRepository(Repository):
 
 
 def _wait(began_at: float, ended_at: float) -> tuple[float, int]:
-    """Return the histogram bucket for a task's wait in its queue: `(minute in which it ended, minutes waited)`."""
+    """Return the histogram bucket of a wait: the minute in which the wait ended, and its length in minutes."""
     return ended_at // MINUTE * MINUTE, max(0, int(ended_at // MINUTE - began_at // MINUTE))

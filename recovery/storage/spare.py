@@ -35,7 +35,7 @@ class Spare:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Register hooks that close the cached connection when the engine is disposed of or this cache is freed."""
+        """Arrange for the spare connection to be closed on `engine.dispose()`, or on garbage collection."""
         connections = self._connections  # The engine must not refer to this object, or it would never be collected.
         sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
         finalizer = weakref.finalize(self, _dispose_dropped, engine)

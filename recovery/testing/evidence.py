@@ -143,10 +143,7 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The claims that workers may have obtained by taking their own tasks back with `queue.resume()`.
-
-        This includes calls whose response was lost.
-        """
+        """The claims that `queue.resume()` may have created, even if the worker never received the response."""
         keys = set()
         for call in self.named("resume"):
             # Include calls that raised Fenced. A call whose response was lost is retried, and the retry can fail

@@ -127,7 +127,7 @@ class Replay:
         """The error that fails the attempt if the handler returns while a step is still in progress."""
 
     def take(self, step: Step) -> list[StepItem]:
-        """Take a workflow step for a synchronous handler, and return its stored results.
+        """Store a new workflow step or replay a stored one, and return its results. This call blocks.
 
         The list usually has one item, or one per child task for `task.call_all()`. An empty list means that the caller
         must now run the function of a `task.once()` step.
@@ -316,7 +316,7 @@ class Replay:
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Fail the attempt with `error`, and exit the handler by raising `Suspended` in its place."""
+        """Record `error` as the attempt's failure, then raise `Suspended` to unwind the handler."""
         if self.error is None and self.waits_for is None:
             self.error = error
         # The handler must not see the error itself, or it could branch on something that a replay cannot reproduce.

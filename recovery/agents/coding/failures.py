@@ -68,10 +68,7 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
-    """Return the exception to raise if an agent could not open a session, or gave up on its task.
-
-    An agent gives up when the model refuses the task, for example. For other failures, return None.
-    """
+    """Return the exception to raise for an agent that could not open a session or gave up, and otherwise None."""
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
         return WorkerProblem(f"{name} could not open a session: {cause}.", began=False)

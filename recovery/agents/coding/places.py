@@ -158,7 +158,7 @@ class Worktree:
                 (submodule / ".git").unlink()
 
     def _forget_former_clones(self) -> None:
-        """Make git treat a nested clone as an ordinary folder if the agent has deleted its `.git`."""
+        """Unregister nested repositories that no longer have a `.git` folder, so that their files are committed."""
         for name in gitlinks(self.folder).keys() - submodules(self.folder).keys():
             if any((self.folder / name).glob("*")) and not (self.folder / name / ".git").exists():
                 git(self.folder, "update-index", "--force-remove", "--", name)
@@ -196,9 +196,9 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """A marker file that exists if the worktree outlived its task because it held unsaved work.
+        """The marker file of a worktree that was kept because it has unsaved work.
 
-        It contains the id of the task's last commit, so that later commits can be detected.
+        The file stores the task's last commit id, to detect whether anyone has committed since.
         """
         return self.folder.with_name(f"{self.folder.name}.kept")
 

@@ -1,4 +1,4 @@
-"""`recovery schedule`."""
+"""`recovery schedule`: manage the schedules that send recurring tasks."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ routes: Final = Routes()
 
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
-    """Parse the list of people whom the caller wants to notify of questions, and check that it may do so."""
+    """Parse a list of people, and check that the caller may deliver their notifications."""
     people = checked_names(value, name)
     access = context.access
     # Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
@@ -71,7 +71,7 @@ def claim_notice(
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
-    """Return a notification about a question. Remove the root task's title if the caller may not see that title."""
+    """Redact the task title in a notification, unless the caller may read that task."""
     body = json.loads(notice.payload)
     # The title is that of the request, which is the top-level task that led to the question.
     request = None if body["title"] is None else context.queue.task(body["root"])

@@ -68,7 +68,7 @@ class Incoming(ABC):
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
-        """Respond to the unsigned test request that some senders use to verify a webhook URL. Otherwise return None."""
+        """Return a response if this is an unsigned request that only verifies the webhook URL, and otherwise None."""
         return None
 
     @abstractmethod

@@ -105,7 +105,7 @@ def _result_of(fields: dict[str, str]) -> Any:
 
 
 async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access) -> None:
-    """Answer a question from the submitted form. Submitting the same answer twice is not an error."""
+    """Store the answer that was submitted in a form. Submitting the same answer twice is not an error."""
     choices = task.payload.get("choices") if isinstance(task.payload, dict) else None
     # A button submits the index of its choice, because browsers alter some characters in form values.
     numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}

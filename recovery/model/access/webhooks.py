@@ -31,7 +31,10 @@ STRIPE_SECRET: Final = (
 
 @dataclass(frozen=True, slots=True)
 class RefusedDelivery:
-    """An incoming webhook request that was refused despite a valid signature. Its sender chose `delivery_id`."""
+    """An incoming webhook request that was refused despite a valid signature.
+
+    `delivery_id` comes from the request, so treat it as untrusted text.
+    """
 
     delivery_id: str
     reason: str

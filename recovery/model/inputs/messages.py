@@ -124,7 +124,7 @@ class NewMessage(Options):
         return not (self.has_generated_id or self.message_id.startswith(RESERVED_PREFIX))
 
     def place(self) -> dict[str, int | None]:
-        """Return the `parent` and `root` columns, which place the new task in its request's tree (clause 6.1)."""
+        """Return the `parent` and `root` columns, which link the new task to its ancestors."""
         if self.parent is None:
             return {"parent": None, "root": None}
         # A retry has the same parent as the task that it retries.

@@ -217,7 +217,7 @@ def queue_summaries(tables: Tables) -> sa.Executable:
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Build a query that returns a row if over 1,000 pending or running tasks have no expired lease or deadline.
+    """Build a query that checks whether more than 1,000 active tasks are not yet overdue.
 
     `tasks_in_time()` reads all such tasks, so it is used only when there are few.
     """

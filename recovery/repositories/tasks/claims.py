@@ -101,7 +101,7 @@ class ClaimRepository(Repository):
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def claim_search_result(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Claim the tasks that a first query has locked (`result`), and search for more if the worker wants more."""
+        """Claim the locked tasks in `result`. If they are too few, continue the search."""
         while (result := self._lock_more(search, result)).rows:
             if result.lease_until is not None:  # The short path already claimed the tasks.
                 return self._short_path_claims(result.rows, owner, result.lease_until)

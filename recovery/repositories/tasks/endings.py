@@ -286,6 +286,6 @@ class EndingRepository(Repository):
 
 
 def report_finish(claim: Claim) -> None:
-    """If a handler has called `finish()` on a task itself, tell the worker that is running the handler."""
+    """Tell the worker that its handler has called `finish()` directly. Outside a handler, do nothing."""
     if (report := on_finish.get()) is not None:
         report(claim)

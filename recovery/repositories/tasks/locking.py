@@ -78,7 +78,7 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return latest
 
     def resume_row(self, row: TaskRow) -> float:
-        """Start a new lease on a locked task and increment its fence. Return the time at which the lease ends."""
+        """Give a task a new lease and fencing token, and return when the lease ends. The row must be locked."""
         if row.state == states.RUNNING:  # In any other state, the journal already records the end of the lease.
             has_expired = row.has_lease_expired()
             journal = JournalEntryRepository(self.unit)

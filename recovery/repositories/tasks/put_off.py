@@ -47,7 +47,7 @@ class PutOffRepository(Repository):
         return self.execute(update).rowcount > 0
 
     def unpauses(self, queues: Sequence[str]) -> tuple[Unpauses, ...]:
-        """Return each queue's count of unpauses. Workers resume automatic retries when they see it rise."""
+        """Return how often each queue has been unpaused. A worker ends its own pauses when this count rises."""
         journal = self.tables.journal
         is_wanted = journal.c.subject.in_([UNPAUSE + queue for queue in queues])
         rows = self.execute(sa.select(journal.c.subject, journal.c.attempt).where(journal.c.number == 0, is_wanted))

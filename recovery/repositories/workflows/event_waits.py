@@ -71,10 +71,7 @@ class EventWaitRepository(Repository):
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return a lock name for each event that a workflow step will wait for.
-
-    A step describes its waits in `messages`. `queue` is the workflow's queue.
-    """
+    """Return the lock names of the events that these messages wait for. `queue` is the workflow's queue."""
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 
 

@@ -95,7 +95,7 @@ def _is_any(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
-    """The SQL condition `column = value`, written so that PostgreSQL has to use the column's index.
+    """An equality test that forces PostgreSQL to use the column's index.
 
     With a plain `=`, PostgreSQL may keep scanning the whole table, using a plan from when the table was small. To let
     the index sort the rows too, put this column first in ORDER BY.

@@ -36,7 +36,7 @@ class Spacing:
     _reserved_until = -math.inf
 
     def measure(self, claim_seconds: float) -> None:
-        """Adjust the interval between paused retries to the time that a claim took: slower claims widen it."""
+        """Update the spacing of retries from the duration of a claim query. A slower database gets wider spacing."""
         self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:

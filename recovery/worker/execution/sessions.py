@@ -74,7 +74,8 @@ def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
 def own_flask_contexts() -> list[Around]:
     """Return `App.around` hooks that give each attempt its own Flask application context.
 
-    Concurrent tasks would otherwise share one Flask-SQLAlchemy session. Outside a Flask context, the list is empty.
+    Concurrent tasks would otherwise share one Flask-SQLAlchemy session. The list is empty unless the worker was
+    started inside a Flask context.
     """
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():

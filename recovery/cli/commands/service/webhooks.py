@@ -1,4 +1,4 @@
-"""`recovery webhook`."""
+"""`recovery webhook`: manage the endpoints that turn incoming HTTP requests into tasks or events."""
 
 from __future__ import annotations
 

@@ -167,9 +167,9 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
 
 
 class _Unchanged(str):
-    """A `str` subclass for detecting whether the application overwrites a connection argument.
+    """Marks the original value of a connection argument.
 
-    The original value is wrapped in this class. If it is a plain `str` later, a `do_connect` listener has replaced it.
+    If the argument later holds a plain `str`, a `do_connect` listener has overwritten it.
     """
 
     # Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
