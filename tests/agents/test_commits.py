@@ -751,3 +751,29 @@ def test_an_agent_of_an_embedded_worker_gets_no_token(shop, monkeypatch):
     monkeypatch.setenv("RECOVERY_TOKEN", "hunter2")
     shop.task("env > ~/environment")
     assert "hunter2" not in shop.read("environment")
+
+
+def test_a_task_leaves_the_users_unreachable_worktree_registered(shop):
+    git(shop.folder, "worktree", "add", "-q", "--detach", "../mine")
+    (shop.home / "mine").rename(shop.home / "unmounted")
+    assert shop.task("echo second > README").state == "done"
+    assert (shop.folder / ".git/worktrees/mine").exists()
+
+
+def test_a_merge_that_changes_no_file_is_committed(shop):
+    merge = "git merge --no-commit --no-ff $(git commit-tree -p HEAD -m Other 'HEAD^{tree}')"
+    assert git(shop.folder, "rev-list", "--merges", shop.task(merge).result["commit"])
+
+
+def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
+    outside = ["@~/a", "@/etc/b", "@src/../../c", '@"/d e"']
+    inside = 'me@/host @src/app.py @property "@/lib"'
+    shop.queue.send("default", {"prompt": " ".join([*outside, inside])})
+    shop.work("true", instructions="Follow @~/rules.md")
+    for text in (*(f"\\{mention}" for mention in outside), inside, "Follow @~/rules.md"):
+        assert text in shop.read("prompt")
+
+
+def test_a_missing_settings_file_costs_no_attempt(shop):
+    task = shop.task("echo 'Error: Settings file not found: missing.json'; exit 1")
+    assert (task.state, task.attempts) == ("pending", 0)

@@ -220,3 +220,14 @@ def test_11_25_a_script_that_goes_on_without_its_cleanup_needs_attention(queue, 
     run_claimable(queue, lambda payload: "shipped", queues=["ship"])
     assert run(script).result == "shipped"
     assert [concern.kind for concern in queue.overview().attention] == ["steps_differ"]
+
+
+@on_sqlite
+def test_once_keeps_output_that_is_written_to_dev_stdout(run):
+    assert run("recovery once -- sh -c 'echo one; echo two > /dev/stdout'").result == "one\ntwo"
+
+
+@on_sqlite
+def test_a_daemon_that_has_exited_is_gone_while_the_script_still_runs(run):
+    script = "pid=$(sleep 0.1 >&2 & echo $!); for _ in $(seq 200); do kill -0 $pid || exit 0; sleep 0.1; done; exit 65"
+    assert run(script).state == "done"

@@ -351,6 +351,7 @@ class AgentHandler:
         with release_on_worker_fault(began=False):
             arguments = spending.limited(self._arguments)
             prompt = conversation.prompt(payload, self._instructions, resumes=resumes)
+            prompt = self._profile.escaped(prompt, self._instructions.strip())
             lock = lock_of(place)
         options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {HIDDEN: "1"}}
         options["bytes_max"] = OUTPUT_BYTES_MAX

@@ -29,6 +29,9 @@ WRONG_ARGUMENTS: Final = (
     "error: option '",
     "error: unexpected argument",
     "error: invalid value",
+    "Error: Settings file not found",
+    "Error: Invalid MCP configuration",
+    "Error loading config.toml",
 )
 
 
@@ -61,7 +64,9 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
     elif _has_any(error_text, NO_TOOLS):
         return no_tools(name, report)
     elif _has_any(error_text, WRONG_ARGUMENTS) and not events(output):
-        return WorkerProblem(f"{name} does not accept the arguments after `--`. See: {name} --help.", began=False)
+        return WorkerProblem(
+            f"{name} does not accept the arguments after `--`, or its configuration. See: {name} --help.", began=False
+        )
     else:
         return None
     return WorkerProblem(f"{name} {reason}", began=report.began)

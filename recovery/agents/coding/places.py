@@ -174,7 +174,7 @@ class Worktree:
 
     def _create(self, commit: str | None) -> bool:
         self.folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        git(self.repository, "worktree", "prune")
+        self._unregister()
         if commit is not None and not git(self.repository, "rev-list", "--ignore-missing", "--max-count=1", commit):
             raise Failed(
                 f"The commit {commit[:12]} is not in this repository: another machine has made it. Fetch it, then run "
@@ -225,9 +225,7 @@ class Worktree:
             kept = self.folder.rename(tempfile.mkdtemp(prefix=f"{self.folder.name}.damaged-", dir=self.folder.parent))
             logger.warning("Warning: A worktree was damaged, and its task begins again. Its files are in %s", kept)
         remove_folder(self.folder)
-        for entry in git_folder.glob(f"worktrees/{self.folder.name}*"):  # `git worktree prune` skips a locked one.
-            if read_stream(entry / "gitdir").strip("\0\n") in ("", str(self.folder.resolve() / ".git")):
-                shutil.rmtree(entry, ignore_errors=True)
+        self._unregister()
         # Git would treat an empty object file as stored, and never rewrite it.
         for file in git_folder.glob("objects/??/*"):
             with suppress(OSError):
@@ -237,6 +235,14 @@ class Worktree:
         if not git_succeeds(self.repository, "rev-list", "--quiet", "--objects", self.branch, "--not", "HEAD", "--"):
             (git_folder / "refs" / "heads" / self.branch).unlink(missing_ok=True)
         self._unfinished.unlink(missing_ok=True)
+
+    def _unregister(self) -> None:
+        """Make git forget this worktree, whose folder is gone."""
+        # `git worktree prune` would skip a locked one, and also forget the user's worktrees on an unmounted disk.
+        for entry in common_folder(self.repository).glob(f"worktrees/{self.folder.name}*"):
+            link = read_stream(entry / "gitdir").strip("\0\n")
+            if not link or not (entry / link).exists():
+                shutil.rmtree(entry, ignore_errors=True)
 
     def head(self) -> str:
         """Return the commit that is checked out."""
@@ -273,7 +279,10 @@ class Worktree:
         git(self.folder, "add", "--all", *sparse, "--", *excluded)
         if initialized := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
             git(self.folder, "update-index", "--", *initialized)
-        if not git_succeeds(self.folder, "diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--"):
+        comparison = ("diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--")
+        if not git_succeeds(self.folder, *comparison) or git_succeeds(
+            self.folder, "rev-parse", "--verify", "MERGE_HEAD"
+        ):
             options = ("--quiet", "--no-verify", "--allow-empty", "--cleanup=whitespace")
             git(self.folder, "commit", *options, "--message", message)
         commit = self.head()

@@ -7,6 +7,7 @@ exit with 0.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -74,6 +75,15 @@ class Profile:
     """The agent versions that have passed the `make hosts` tests."""
     applies_new_arguments: bool = False
     """Whether a resumed session is guaranteed to use the current arguments instead of its original ones."""
+    attaches_files: bool = False
+    """Whether the agent reads a file that its prompt mentions as `@PATH`, without checking its permissions."""
+
+    def escaped(self, prompt: str, instructions: str) -> str:
+        """Escape a prompt's mentions of files outside the project, except in the worker's own instructions."""
+        if not self.attaches_files:
+            return prompt
+        parts = prompt.split(instructions, 1) if instructions else [prompt]
+        return instructions.join(OUTSIDE_MENTION.sub(r"\\@", part) for part in parts)
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line that starts or resumes a session."""
@@ -85,10 +95,8 @@ class Profile:
 
 def tools_of_claude(server: Server) -> Sequence[str]:
     """Return the Claude Code arguments that load the `recovery mcp` server and allow its tools."""
-    # Use `--settings` rather than `--allowedTools`. The user may pass that too, and only its last occurrence counts.
-    settings = {"permissions": {"allow": ["mcp__recovery"]}}
     servers = {"mcpServers": {"recovery": dict(server)}}
-    return "--mcp-config", json.dumps(servers), "--settings", json.dumps(settings)
+    return "--mcp-config", json.dumps(servers), "--allowedTools=mcp__recovery"
 
 
 def tools_of_codex(server: Server) -> Sequence[str]:
@@ -105,10 +113,14 @@ def tools_of_codex(server: Server) -> Sequence[str]:
 
 
 CLAUDE_EVENTS: Final = ("--output-format", "stream-json", "--verbose")
+# Work in a worktree of Claude's own would be neither committed nor checked.
+CLAUDE_STAYS: Final = "--disallowedTools=EnterWorktree"
+OUTSIDE_MENTION: Final = re.compile(r'(?<![!-~])@(?=(?:"\s*)?[~/]|(?:"[^"]*|\S{0,4096})\.\./)')
+"""An `@` that begins a word, followed by a path that may lead outside the working directory."""
 PROFILES: Final[Mapping[str, Profile]] = {
     "claude": Profile(
-        start=("claude", "-p", *CLAUDE_EVENTS, "--session-id", "{session}", "{arguments}"),
-        resume=("claude", "-p", *CLAUDE_EVENTS, "--resume", "{session}", "{arguments}"),
+        start=("claude", "-p", *CLAUDE_EVENTS, "--session-id", "{session}", CLAUDE_STAYS, "{arguments}"),
+        resume=("claude", "-p", *CLAUDE_EVENTS, "--resume", "{session}", CLAUDE_STAYS, "{arguments}"),
         chooses_session=False,
         read=read_claude,
         no_session=("No conversation found",),
@@ -117,6 +129,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         limit_reached=("usage limit", "hour limit", "weekly limit", "session limit", "Opus limit", "Sonnet limit",
                        "spend limit", "(429)", "Credit balance is too low"),
         tools=tools_of_claude,
+        attaches_files=True,
         budget_option="--max-budget-usd",
         saved_cost=saved_cost_of_claude,
         tested=("claude 2.1.348", "claude 2.1.358"),

@@ -51,6 +51,9 @@ OVERLAP: Final = (
     "once`. For parallel tasks, use `recovery call --each`."
 )
 POLL_SECONDS: Final = (0.002, 0.05)
+COPY: Final = "trap '' TERM INT HUP; command -p cat"
+COPY_SECONDS: Final = 5.0
+"""How long to wait for the end of a command's output, which a daemon may be keeping open."""
 NOT_STARTED: Final = 127
 
 
@@ -190,12 +193,22 @@ def run_command(command: list[str], output: Path) -> int:
     """Run the command given to `recovery once`, save its standard output in a file, and return its exit code."""
     import subprocess  # Imported late, so that replayed steps start faster.
 
+    # Use a pipe, because a write to /dev/stdout would truncate a file. A separate process copies from it, so that a
+    # daemon that the command has started can keep writing.
     with output.open("wb") as stream:
-        try:
-            return subprocess.call(command, stdout=stream)
-        except OSError as error:
-            sys.stderr.write(f"{command[0]}: {error.strerror}\n")
-            return NOT_STARTED
+        copier = subprocess.Popen(
+            ["/bin/sh", "-c", COPY], stdin=subprocess.PIPE, stdout=stream, stderr=subprocess.DEVNULL
+        )
+    try:
+        code = subprocess.call(command, stdout=copier.stdin)
+    except OSError as error:
+        sys.stderr.write(f"{command[0]}: {error.strerror}\n")
+        code = NOT_STARTED
+    try:
+        copier.communicate(timeout=COPY_SECONDS)
+    except subprocess.TimeoutExpired:
+        return code
+    return code or copier.returncode
 
 
 def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:

@@ -89,6 +89,7 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     output.start()
     why = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
+        reap_orphans(program.pid)
         time.sleep(POLL_SECONDS)
     if why is not None and run.get("cancel_seconds"):
         program.terminate()
@@ -98,6 +99,16 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     log.join(POLITE_SECONDS)
     output.join(OUTPUT_SECONDS)
     return program.wait(), why or run.get("output_error")
+
+
+def reap_orphans(program_id: int) -> None:
+    """Reap the adopted processes that have exited, which would otherwise look alive to the program."""
+    if sys.platform == "linux":
+        with suppress(ChildProcessError):
+            while (
+                child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            ) and child.si_pid != program_id:
+                os.waitpid(child.si_pid, 0)
 
 
 def copy_output(stream: IO[bytes] | None, folder: Path, run: dict[str, Any]) -> None:
