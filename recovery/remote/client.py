@@ -20,7 +20,7 @@ from recovery.errors import Misconfigured
 from recovery.model.durations import RANDOM
 from recovery.model.messages import Claim
 from recovery.queue.waking import CANCELLATIONS
-from recovery.remote.connections import Connections
+from recovery.remote.connections import Connections, tunnel_status
 from recovery.remote.protocol import PROTOCOL
 from recovery.storage.backends import BUSY_SECONDS
 from recovery.storage.log import warn_once
@@ -35,6 +35,7 @@ REPEAT: Final = "The service's response was lost. Repeat the call with the same 
 HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
 """The HTTP statuses with which the service deliberately refuses a request."""
+REJECTED_TEXT: Final = "the reason is missing, because a proxy's firewall rejected the worker's report"
 FILE_OPTION: Final = "token_file"
 TOKEN_BYTES_MAX: Final = 1_024
 
@@ -46,6 +47,10 @@ class Refused(Exception):
         super().__init__()
         self.status = status
         self.problem = problem
+
+
+class RejectedContentError(errors.InvalidEnvelope):
+    """A proxy's firewall rejected the body of a request."""
 
 
 class Client:
@@ -140,7 +145,7 @@ class Client:
             if data is not None and _is_refusal_by_proxy(response) and self._accepts_other_bodies():
                 response = self._send(method, path, data, timeout)  # The proxy may just have recovered from an outage.
                 if _is_refusal_by_proxy(response):
-                    raise errors.InvalidEnvelope(
+                    raise RejectedContentError(
                         f"A proxy rejected the content of the request (HTTP status {response.status}). Check the rules "
                         "of its firewall."
                     )
@@ -171,6 +176,9 @@ class Client:
         """Return the error to raise for a request that got no response."""
         if isinstance(error, ProxyError):  # urllib3 also raises this if the connection breaks after the request.
             error = error.original_error
+        if (status := tunnel_status(error)) is not None:
+            is_setup = status == 407 and not self.bytes_max
+            return self._proxy_login_error() if is_setup else self._unreachable_error(f"HTTP status {status}")
         if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
             return errors.Misconfigured(
                 "The certificate of the service is not trusted. Set SSL_CERT_FILE to the certificate of its CA."
@@ -178,6 +186,9 @@ class Client:
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
             return self._unreachable_error(getattr(error.__cause__, "strerror", None))
         return self._lost_response_error(method)
+
+    def _proxy_login_error(self) -> errors.Misconfigured:
+        return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
 
     def _unreachable_error(self, reason: str | None = None) -> errors.Unavailable:
         why = f" ({reason})" if reason else ""
@@ -219,7 +230,7 @@ class Client:
         if response.status in (408, 429) or self.bytes_max:
             return self._unreachable_error(f"HTTP status {response.status}")
         if response.status == 407:
-            return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
+            return self._proxy_login_error()
         if location := response.headers.get("Location"):
             return errors.Misconfigured(f"The service is at another address. Use {location.partition('/v1/')[0]}")
         return errors.Misconfigured(

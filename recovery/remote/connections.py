@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from contextlib import suppress
 from ipaddress import ip_address
@@ -127,3 +128,9 @@ def _is_local(host: str) -> bool:
             if probe.getsockname()[0] == target[0]:
                 return True
     return False
+
+
+def tunnel_status(error: BaseException) -> int | None:
+    """Return the HTTP status with which a proxy refused to open an HTTPS tunnel, or None for any other error."""
+    match = re.search(r"Tunnel connection failed: (\d{3})", str(error))  # Python reports the status only as text.
+    return None if match is None else int(match[1])

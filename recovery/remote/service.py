@@ -64,7 +64,7 @@ class RemoteService:
         """Send a request, and return the parsed response. `options` are passed to `Client.call`."""
         if self._is_closed:
             raise Misconfigured("This Queue is closed. Open a new one.")
-        if self.protocol < CARRIED_VALUES:
+        if self.protocol < CARRIED_VALUES and without_carried(body) != body and not self.supports(CARRIED_VALUES):
             body = without_carried(body)
         if self.protocol == 1:
             body = without_traces(body)

@@ -20,7 +20,7 @@ from recovery.model.inputs.messages import STORED
 from recovery.model.messages import Duration, Receipt
 from recovery.model.validation import checked_seconds
 from recovery.queue.delivery import NotAccepted
-from recovery.remote.connections import Connections, retry_after_seconds
+from recovery.remote.connections import Connections, retry_after_seconds, tunnel_status
 
 REMEDIES: Final = {
     **dict.fromkeys((301, 302, 303, 307, 308), " Redirects are not followed: deliver to the new address."),
@@ -79,6 +79,8 @@ class WebhookReceiver:
         name = self._connections.name
         if isinstance(error, ProxyError):
             error = error.original_error
+        if (status := tunnel_status(error)) is not None:
+            return Unavailable(f"{name} cannot be reached (the proxy has answered with status {status}).")
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the reply was not sent.
             return Unavailable(f"{name} cannot be reached ({getattr(error.__cause__, 'strerror', None) or 'timeout'}).")
         if isinstance(error, ReadTimeoutError):

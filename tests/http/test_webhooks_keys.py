@@ -1,13 +1,15 @@
 """A webhook takes the key of a task from the body (14.19)."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import sqlalchemy as sa
 
 from recovery import InvalidEnvelope
 from tests.http.webhooks import UNUSABLE, github, post, refused, standard, stripe
-from tests.plugins.commands import on_sqlite
+from tests.plugins.commands import on_sqlite, wait_for
+from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import also_async
 
 
@@ -76,3 +78,17 @@ def test_the_commands_take_and_show_a_key(command):
     assert command.run(*create, "{number").code == 2
     assert command.run(*create, "pull:{number}", "--json").json_lines()[0]["key"] == "pull:{number}"
     assert command.run("webhook", "list").out.endswith("Each task of pulls:\n  Key      pull:{number}\n")
+
+
+@only_postgresql
+def test_14_19_a_locked_key_holds_up_only_its_own_deliveries(api, queue, open_queue):
+    hook = github(queue, key="{order}")
+    waiters = sa.text(
+        "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+    )
+    with ThreadPoolExecutor(1) as pool, queue.engine.begin() as connection:
+        open_queue(principal="shop").on(connection).send("review", {}, key="1")
+        held_up = pool.submit(post, api, hook, {"order": 1}, "a")
+        wait_for(lambda: connection.scalar(waiters))
+        assert post(api, hook, {"order": 2}, "b")[0] == 202
+    assert held_up.result()[0] == 202

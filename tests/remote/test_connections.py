@@ -10,7 +10,8 @@ from urllib.parse import urlsplit
 import pytest
 from starlette.responses import JSONResponse, Response
 
-from recovery import App, CommitUnknown, Misconfigured, Queue, Unavailable
+from recovery import App, CommitUnknown, Misconfigured, Permanent, Queue, Unavailable, WorkerPause
+from recovery.handlers import log
 from recovery.storage.database import url_of
 from recovery.worker import Worker
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
@@ -87,6 +88,9 @@ def test_another_service_is_reached_through_the_proxy_and_errors_name_it(gateway
         gateway.answer = lambda _, status=status: Response(status_code=status)
         with pytest.raises(kind, match=r"through the proxy 127\.0\.0\.1"):
             Queue.open("http://queue.invalid")
+    monkeypatch.setenv("https_proxy", gateway.url)
+    with pytest.raises(Misconfigured, match="needs a user and a password"):
+        Queue.open("https://queue.invalid")
     monkeypatch.setenv("no_proxy", ".invalid")
     with pytest.raises(Unavailable, match=r"queue\.invalid does not answer"):
         Queue.open("http://queue.invalid")
@@ -190,3 +194,22 @@ def test_an_app_opens_a_service_outside_the_event_loop_and_warns_of_another_name
 
     asyncio.run(send())
     assert "The App's principal is 'not-the-token'" in caplog.text
+
+
+def test_diagnostic_text_that_a_firewall_rejects_is_left_out(gateway):
+    def firewall(scope):
+        return Response("Forbidden", 403) if int(dict(scope["headers"]).get(b"content-length", 0)) > 1_000 else None
+
+    def handler(payload):
+        if payload:
+            raise Permanent("x" * 1_000)
+        log("x" * 1_000)
+
+    with Queue.open(gateway.url) as remote:
+        task_ids = [remote.send("code", payload).task_id for payload in ({}, {"fails": True})]
+        gateway.answer = firewall
+        for _ in task_ids:
+            Worker(remote, handler, queues=["code"]).run(once=True)
+        remote.note_worker("w", ["code"], pauses=[WorkerPause("code", "x" * 1_000, None)])
+        assert [remote.task(task_id).state for task_id in task_ids] == ["done", "failed"]
+        assert "firewall" in remote.task(task_ids[1]).reason

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ from recovery.repositories.access.rates import RateRepository
 from recovery.repositories.access.tokens import TokenRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.inbox import MessageRepository
+from recovery.repositories.keys import SEPARATOR, KeyRepository
 from recovery.repositories.rows import Row
 from recovery.repositories.workflows.events import EventRepository
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -112,6 +114,7 @@ class WebhookRepository(Repository):
 
     def receive(self, webhook: Webhook, event: Event) -> Ack:
         """Store an incoming webhook delivery as a task or an event."""
+        self._lock_key(webhook, event)
         if not self._lock(webhook.name):
             raise Unauthorized("This webhook was removed.")
         digest = content_hash(f"{webhook.name}/{event.digest}")
@@ -131,6 +134,14 @@ class WebhookRepository(Repository):
             )
             self.note_refusal(webhook.name, event.delivery_id, reason, unless_stored=True, share=REPLAYS_SHARE)
         return ack
+
+    def _lock_key(self, webhook: Webhook, event: Event) -> None:
+        """Lock the key of a delivery's task. Waiting for it with the webhook locked would block all deliveries."""
+        if webhook.key is not None:
+            with suppress(InvalidEnvelope):  # A body without a key is refused later, unless it is a duplicate.
+                key = text_key_of(webhook.key, event.body, "key")
+                keys = KeyRepository(self.unit)
+                keys.forget_free(keys.lock([f"{webhook.to}{SEPARATOR}{key}"]))
 
     def _store_task(self, webhook: Webhook, event: Event, digest: str) -> Ack:
         options = task_options(webhook, event)
