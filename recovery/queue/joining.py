@@ -128,7 +128,7 @@ class SessionLock:
                     yield
                 finally:
                     self._owner = None
-        except Exception:
+        except (Exception, asyncio.CancelledError):
             await asyncio.sleep(0)  # The other tasks may not have started yet.
             async with self._lock:
                 raise

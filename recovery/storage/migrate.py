@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -60,7 +61,8 @@ def migrate(
     """
     if isinstance(url, sa.Engine | sa.Connection):
         tables = tables_for(backends.backend_of(url), schema, table_prefix)
-        return _upgrade_on(url, tables, _upgrade_to(VERSION, tables, report))
+        attempt = partial(_upgrade_on, url, tables, _upgrade_to(VERSION, tables, report))
+        return _retry_while_busy(attempt) if isinstance(url, sa.Engine) else attempt()
     if not isinstance(url, str | sa.URL | None):
         raise Misconfigured(
             "migrate takes a URL, an Engine or a Connection. For a session, give it session.connection(). "

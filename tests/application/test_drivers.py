@@ -154,6 +154,11 @@ def test_10_1_gathered_sends_on_one_session_take_turns(database_url, queue, driv
                 )
             await session.rollback()
             assert len(asyncio.all_tasks()) == 1
+        async with sessions() as holder:
+            await mail.using(key="ann").on(holder).send(0)
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.5), sessions.begin() as session:
+                    await asyncio.gather(*(mail.using(key="ann").on(session).send(order) for order in range(3)))
         await engine.dispose()
 
     asyncio.run(main())

@@ -6,12 +6,15 @@ import os
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
 import sqlalchemy as sa
 
 from recovery import Queue
+from recovery.storage.backends.sqlite import forks
+from tests.plugins.databases import only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 
@@ -145,3 +148,12 @@ def test_9_6_the_parent_closes_after_such_a_fork(database_url):
     subprocess.run([sys.executable, "-c", IN_C + PARENT_CLOSES, database_url], check=True, timeout=60)
     with Queue.open(database_url) as queue:
         assert queue.counts().received == 1
+
+
+@only_sqlite
+def test_9_5_a_long_transaction_delays_only_one_fork(engine, monkeypatch):
+    with ThreadPoolExecutor(1) as other_thread, engine.connect() as connection:
+        other_thread.submit(connection.scalar, sa.text("SELECT 1")).result()
+        for patience_seconds in (0.01, 3_600):
+            monkeypatch.setattr(forks, "PATIENCE_SECONDS", patience_seconds)
+            assert exit_code(fork(bool)) == 0

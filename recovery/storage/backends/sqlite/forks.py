@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -21,6 +21,8 @@ PATIENCE_SECONDS: Final = 10.0
 
 _users: dict[object, int] = {}
 """Maps each connection that is in use to the id of the thread that is using it."""
+_long_users: set[object] = set()
+"""The connections that outlasted a fork's wait, and that later forks do not wait for again."""
 _may_enter = threading.Event()
 _may_enter.set()
 _exclusive_lock = threading.Lock()
@@ -44,6 +46,7 @@ def enter(connection: object) -> None:
 def leave(connection: object) -> None:
     """Mark a SQLite connection as no longer in use, so that it stops delaying forks. Safe to call twice."""
     _users.pop(connection, None)
+    _long_users.discard(connection)
 
 
 @contextmanager
@@ -98,14 +101,21 @@ class Children:
 
 def _before_fork() -> None:
     _exclusive_lock.acquire()
-    _stop_others(PATIENCE_SECONDS)
+    # A process pool forks many times. Waiting each time would block this process until its leases have expired.
+    _long_users.update(_stop_others(PATIENCE_SECONDS, _long_users))
 
 
-def _stop_others(patience_seconds: float) -> None:
+def _stop_others(patience_seconds: float, ignored: Iterable[object] = ()) -> set[object]:
+    """Block new transactions, and wait for those of other threads. Return the connections that are still in use."""
     _may_enter.clear()
     until = time.monotonic() + patience_seconds
-    while set(_users.copy().values()) - {threading.get_ident()} and time.monotonic() < until:
+    while (in_use := _used_by_others().difference(ignored)) and time.monotonic() < until:
         time.sleep(0.0005)
+    return in_use
+
+
+def _used_by_others() -> set[object]:
+    return {connection for connection, thread in _users.copy().items() if thread != threading.get_ident()}
 
 
 def _after_fork() -> None:
@@ -116,6 +126,7 @@ def _after_fork() -> None:
 def _in_child() -> None:
     global _may_enter, _exclusive_lock
     _users.clear()
+    _long_users.clear()
     _may_enter = threading.Event()
     _exclusive_lock = threading.Lock()
     _may_enter.set()
