@@ -408,7 +408,7 @@ class _ConcernFinder(Repository):
             ends = ", ".join(f"{count} {BAD_ENDS[state]}" for state, count in counts.items() if count)
             sentence = f"{ends} more than {BAD_END_HOURS} hours ago, and nobody has retried or resolved"
             # The suggested command lists the tasks in the most frequent failure state.
-            command = suggested("list", state=max(counts, key=counts.__getitem__), until=f"{BAD_END_HOURS}h")
+            command = suggested("list", state=max(counts, key=counts.__getitem__))
             yield Concern(kinds.UNSETTLED, total, f"{sentence} {'it' if total == 1 else 'them'}", command)
 
     def steps(self) -> Iterator[Concern]:

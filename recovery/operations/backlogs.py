@@ -334,9 +334,11 @@ class Backlogs(Repository):
             about_key = "Tasks with the same key run one at a time"
             about_key += "" if key is backlog else f", and {key.key!r} has the most: {key.size}"
         ending = f". {about_key}" if key is not None and key.size >= BEHIND_TASKS_MIN else ""
-        if status.limit is not None and status.limit.reason is not None:
-            return status.limit.reason + ending, suggested("limit", status.queue)
         slots = slots_of(status.queue, workers)
+        if status.limit is not None and status.limit.reason is not None:
+            if slots is not None and slots.busy >= slots.count:
+                ending = f", and {busy_text(slots)}{ending}"
+            return status.limit.reason + ending, suggested("limit", status.queue)
         has_free_slot = not status.waiting or (slots is not None and slots.busy < slots.count)
         # One key's backlog is not a lack of slots if the other tasks start promptly, even if all slots are busy now.
         if key is not None and (has_free_slot or (key is backlog and not self._have_others_waited(status.queue, key))):

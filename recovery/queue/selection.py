@@ -13,10 +13,11 @@ from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
 """The number of tasks to retry per batch. It is small because each retry copies a payload of up to 1 MiB."""
-CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED)
+CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED, OPEN)
 """The order in which a bulk cancellation goes through the task states.
 
 Blocked and suspended tasks come first. Otherwise, cancelling the task that they are waiting for would let them run.
+The last pass finds the tasks that the others missed, because they changed their state meanwhile.
 """
 
 
@@ -57,10 +58,9 @@ def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
 
     A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child.
     """
-    callers = set()
+    seen = set()
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
-        for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):
-            if task.state == SUSPENDED:
-                callers.add(task.task_id)
-            if task.caller not in callers:
+        for task in found(queue, replace(wanted, state=state), newest=state not in (SUSPENDED, OPEN)):
+            if task.task_id not in seen and task.caller not in seen:
                 yield task
+            seen.add(task.task_id)

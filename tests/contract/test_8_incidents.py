@@ -880,3 +880,32 @@ def test_a_repeated_filter_is_refused(queue, database_url):
     ran = CliRunner().invoke(command_line, ["cancel", "--url", database_url, "--queue", "mail", "--queue=sms"])
     assert "only once" in ran.output
     assert [task.state for task in queue.tasks()] == ["pending"]
+
+
+def test_8_19_waits_that_expire_at_one_line_are_one_group(queue, clock):
+    app = App()
+
+    @app.task(steps=True)
+    def fulfil(task, order):
+        task.wait_for(f"paid:{order}", sender="shop", expires_in=2)
+
+    queue.send_all([fulfil.message(order) for order in range(3)])
+    run_claimable(queue, app)
+    clock.advance(100)
+    run_claimable(queue, app)
+    assert [group.count for group in queue.overview().attention[0].groups] == [3]
+
+
+def test_a_bulk_cancellation_finds_a_task_that_changes_its_state_meanwhile(queue, run, monkeypatch):
+    send(queue, 1)
+    claims = [queue.claim("w")]
+    list_tasks = Queue.tasks
+
+    def release_and_list(self, **filters):
+        if filters["state"] == "running" and claims:
+            queue.release(claims.pop())
+        return list_tasks(self, **filters)
+
+    monkeypatch.setattr(Queue, "tasks", release_and_list)
+    run("recovery cancel --function invoice --yes")
+    assert (claims, queue.count_tasks(state="cancelled")) == ([], 1)
