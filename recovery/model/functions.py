@@ -499,6 +499,15 @@ class JoinedFunction(Generic[P, R]):
         return JoinedFunction(self._maker.using(**options), self._send)
 
 
+def task_function_name(value: object) -> str | None:
+    """Return the name of the task function `f` if the value is `f`, `f.using(…)` or `f.on(…)`, and otherwise None."""
+    if isinstance(value, JoinedFunction):
+        value = value._maker
+    if isinstance(value, MessageMaker):
+        value = getattr(value._payload, "__self__", None)
+    return value.name if isinstance(value, TaskFunction) else None
+
+
 def check_failure_hook(hook: Callable[..., Any]) -> None:
     """Raise Misconfigured unless `hook` can be called with two arguments: an error and a claim."""
     try:

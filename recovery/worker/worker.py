@@ -60,6 +60,8 @@ LAST_HOOKS_SECONDS: Final = 1.5
 
 It is short because the parent kills the process soon after the grace period and `STUCK_SECONDS` have passed.
 """
+LAST_THREADS_SECONDS: Final = 30.0
+"""How long a process of a pool waits for leftover `asyncio.to_thread` calls before it exits."""
 GEVENT_REMEDY: Final = "Call monkey.patch_all() only where the web server starts, in a module that no worker imports."
 HALF_PATCHED: Final = (
     f"gevent has patched queue but not threading, so the threads of a worker cannot wake each other. {GEVENT_REMEDY}"
@@ -68,6 +70,10 @@ PATCHED_SOCKETS: Final = (
     "gevent has patched sockets, and this worker runs handlers in threads. A client that shares its connections "
     f"between threads can then fail after it has sent a request, which the next attempt sends again. {GEVENT_REMEDY}"
 )
+
+
+class StartHookError(Misconfigured):
+    """An `on_start` hook raised an exception."""
 
 
 class Worker(FormerWorkerMethods):
@@ -196,6 +202,8 @@ class Worker(FormerWorkerMethods):
                 raise Misconfigured(HALF_PATCHED)
             warn_once(HALF_PATCHED)  # An inline worker needs other threads only for steps and gate checks.
         with _own_event_loop() as loop, _interruptible():
+            if self.ledger is not None:
+                loop.set_default_executor(_LoopExecutor(thread_name_prefix="asyncio"))
             if has_hooks:
                 run_to_end(loop, self._start_hooks())
             self._loop = loop
@@ -241,7 +249,7 @@ class Worker(FormerWorkerMethods):
         for hook in self.app.start_hooks:
             if (error := await call_hooks([hook])) is not None:
                 details = f" {error}" if isinstance(error, Misconfigured) else ""  # Other messages may contain secrets.
-                raise Misconfigured(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
+                raise StartHookError(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
 
     async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
         try:
@@ -323,6 +331,22 @@ def _routes(handler: handlers.Handler | App, queues: Sequence[str] | None) -> li
     if unknown := [name for name in names if name not in handler.routes]:
         raise Misconfigured(f"The App has no handler for {unknown[0]!r}. Its queues are {', '.join(handler.routes)}.")
     return [handler.routes[name] for name in names]
+
+
+class _LoopExecutor(ThreadPoolExecutor):
+    """The executor of `asyncio.to_thread`, with a shutdown that does not wait forever for a call that hangs."""
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        super().shutdown(wait=False, cancel_futures=cancel_futures)
+        if not wait:
+            return
+        waiter = threading.Thread(target=super().shutdown, daemon=True)
+        waiter.start()
+        waiter.join(LAST_THREADS_SECONDS)
+        if waiter.is_alive():
+            logger.warning(
+                "The process exits although a call of asyncio.to_thread is still running. Give it a timeout."
+            )
 
 
 def _has_running_loop() -> bool:

@@ -106,3 +106,23 @@ def test_4_30_the_health_check_fails_while_the_worker_is_frozen(command, queue):
     finally:
         os.kill(process_id, signal.SIGCONT)
     wait_for(lambda: status() == 200)
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_30_a_replacement_whose_start_hook_fails_is_started_again(command, queue):
+    hook = "@app.on_start\ndef start():\n    os.makedirs('starts/' + str(os.getpid()))\n"
+    (command.folder / "shop.py").write_text(SHOP + hook + "    assert len(os.listdir('starts')) != 2")
+    queue.send_all([Message("default", PLAIN) for _ in range(2)])
+    assert command.run("work", "--app", "shop:app", "--drain", "--max-tasks", 1).code == 0
+    assert queue.count_tasks(state="done") == 2
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_30_an_abandoned_thread_does_not_keep_a_process_from_ending(command, queue):
+    fetch = "@app.task(timeout_seconds=0.1)\nasync def fetch():\n    await asyncio.to_thread(time.sleep, 600)"
+    imports = "import asyncio, recovery.worker.worker\nrecovery.worker.worker.LAST_THREADS_SECONDS = 0.1"
+    (command.folder / "shop.py").write_text(imports + SHOP + fetch)
+    queue.send("default", {"recovery:function": "fetch"}, max_attempts=1)
+    assert "asyncio.to_thread" in command.run("work", "--app", "shop:app", "--drain").err

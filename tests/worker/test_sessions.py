@@ -501,3 +501,25 @@ def test_4_28_the_async_session_of_a_hook_is_closed(shop):
 
     assert shop.run(shop.task(name="divide", max_attempts=1)(lambda session: 1 / 0).message()).state == "failed"
     assert (sessions[0].in_transaction(), shop.points()) == (False, [])
+
+
+@only_postgresql
+@pytest.mark.parametrize("slots", [1, 2])
+def test_4_26_a_timeout_cancels_the_sessions_statement(open_queue, database_url, clock, slots):
+    engine = sa.create_engine(sa.make_url(database_url).set(drivername="postgresql+psycopg"), poolclass=sa.NullPool)
+    app = App(session=sessionmaker(engine))
+    queue = open_queue(principal="shop")
+    app.queue("default", slots=slots)
+
+    @app.task(session=True, timeout_seconds=1, max_attempts=1)
+    def report(session):
+        session.connection()
+        clock.advance(2)
+        session.execute(sa.text("SELECT pg_sleep(600)"))
+
+    task_id = queue.send(report.message()).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).reason == "timed out after 1 s"
+    sleepers = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        wait_for(lambda: not connection.scalar(sa.text(f"SELECT EXISTS ({sleepers})")))

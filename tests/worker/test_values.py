@@ -405,3 +405,26 @@ def test_5_11_a_function_with_a_session_returns_its_new_row(queue, engine, invoi
     queue.send(bill.message(90))
     run_claimable(queue, app)
     assert sent(queue)[0].result == [{"id": 1, "total": 90}, "2030-01-02"]
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
+def test_4_20_a_partial_update_is_warned_of(caplog):
+    function = echo(Patch)
+    function.message(Patch(name="Ann", email=None))
+    assert caplog.messages == []
+    function.message(Patch(name="Ann"))
+    assert "exclude_unset" in caplog.text
+
+
+class Tagged(pydantic.BaseModel):
+    tags: dict[int, list[set[str]]] = pydantic.Field(alias="Tags")
+
+
+def test_4_20_a_set_of_strings_has_the_same_order_in_every_process():
+    letters = list("abcdefghijklmnop")
+    assert echo(Tagged).message(Tagged(Tags={1: [set(letters)]})).payload["data"] == {"Tags": {"1": [letters]}}
+    assert echo(dict[int, set[str]]).message({1: set(letters)}).payload["data"] == {"1": letters}

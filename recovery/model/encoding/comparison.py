@@ -23,6 +23,7 @@ class Loss(Enum):
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
     ENUM = "arrives as the value of its enum. Annotate it with the enum, or send its .value"
     ORDER = "is an OrderedDict, but arrives with its keys sorted. To keep the order, send a list of pairs"
+    UNSET = "arrives with all its fields set. If you rely on exclude_unset, send model_dump(exclude_unset=True) instead"
 
 
 class Change(NamedTuple):
@@ -44,6 +45,8 @@ def changes(sent: Any, arrived: Any) -> Iterator[Change]:
     if (members := _members(sent, arrived)) is not None:
         if isinstance(sent, OrderedDict) and list(map(_comparison_key, sent)) != list(map(_comparison_key, arrived)):
             yield Change("", sent, arrived, Loss.ORDER)
+        if _is_partial_update(sent) and sent.model_fields_set != arrived.model_fields_set:
+            yield Change("", sent, arrived, Loss.UNSET)
         for step, *pair in members:
             yield from (change._replace(path=step + change.path) for change in changes(*pair))
     elif (sent == arrived) is not True and not (_is_aware(sent) and _comparison_key(sent) == _comparison_key(arrived)):
@@ -103,6 +106,12 @@ def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
         return None
     pairs = [(ANY_KEY, key, keys[_comparison_key(key)]) for key in sent]
     return pairs + [(ANY_KEY, sent[key], arrived[other]) for _, key, other in pairs if isinstance(sent, dict)]
+
+
+def _is_partial_update(value: Any) -> bool:
+    """Return whether a value is a pydantic model whose fields all default to None, as in a PATCH request."""
+    declared = getattr(type(value), "model_fields", None)
+    return isinstance(declared, dict) and all(field.default is None for field in declared.values())
 
 
 def _comparison_key(value: Any) -> Any:

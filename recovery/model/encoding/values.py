@@ -15,7 +15,7 @@ from typing import Any, Union, get_args, get_origin
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, type_name
 from recovery.model.encoding.comparison import Change, changes, first_difference, located
-from recovery.model.encoding.conversion import Conversion, LooseConversion
+from recovery.model.encoding.conversion import Conversion, LooseConversion, with_sorted_sets
 from recovery.model.encoding.unknown_fields import restore_dropped_keys
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json
 
@@ -31,8 +31,10 @@ def plain_argument(
     subject = f"The argument {name} of {function_name}"
     # Convert the value like a dataclass field. If that is not valid JSON, pydantic serializes it by its annotation.
     plain = _convert_like_field(value, name)
-    if (refusal := _json_refusal(plain, subject)) and _json_refusal(plain := reader.dump(value), subject):
-        raise _unserializable_error(value, name, subject, refusal)
+    if refusal := _json_refusal(plain, subject):
+        plain = with_sorted_sets(reader.dump(value), value)
+        if _json_refusal(plain, subject):
+            raise _unserializable_error(value, name, subject, refusal)
     try:
         arriving = reader.read(plain)
         if passes_mismatches:  # The worker restores the undeclared keys of a TypedDict.

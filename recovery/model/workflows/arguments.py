@@ -13,6 +13,7 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.canonical import canonical_json, content_hash
 from recovery.model.encoding.conversion import Conversion
+from recovery.model.functions import task_function_name
 from recovery.model.messages import Claim
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, KEY_BYTES_MAX, encoded_json
 
@@ -35,7 +36,8 @@ def hash_arguments(call: partial[Any]) -> str:
     """Hash the arguments of a `once` step, so that a replay can tell whether they have changed.
 
     Call this before the step's function runs, because the function may mutate them. A step that uses SQLAlchemy rows
-    gets a second hash, which identifies each row by table and primary key, so an updated row still matches.
+    gets a second hash, which identifies each row by table and primary key, so an updated row still matches. For
+    `once(f.send)`, the second hash includes the name of `f`.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -45,7 +47,9 @@ def hash_arguments(call: partial[Any]) -> str:
     if has_rows := any(conversion.has_rows for conversion in conversions.values()):
         texts = {place: _encoded(value, Conversion("argument", JSON_VALUES_MAX)) for place, value in values.items()}
     first = _hashed(texts, is_complete=None not in texts.values() if texts else not _implicit_inputs(call.func))
-    if not has_rows:
+    if (sent_function := task_function_name(owner)) is not None:
+        by_identity = by_identity | {"": sent_function}
+    elif not has_rows:
         return first
     second = _hashed(by_identity, is_complete=None not in by_identity.values())
     # The second hash goes between the first hash and its `INCOMPLETE` suffix, because earlier releases read only the

@@ -281,6 +281,10 @@ class Backend(Protocol):
         """Return whether the driver has an open transaction, even a failed one. This does not query the database."""
         ...
 
+    def cancel_statement(self, connection: sa.Connection) -> None:
+        """Ask the server to cancel the statement that another thread is running, if the driver can do that safely."""
+        ...
+
     def write_check(self, connection: sa.Connection) -> Callable[[], bool]:
         """Return a function that reports whether the current transaction has modified any rows.
 

@@ -77,6 +77,7 @@ class SessionGuard:
         self._detached = DetachedObjects()
         self._stack = ExitStack()
         self._is_watching = False
+        self._cancelling = threading.Lock()
 
     def __enter__(self) -> None:
         self._is_watching = True
@@ -140,6 +141,20 @@ class SessionGuard:
                     self._registry.set(proxy_of(session) or session)
         return session
 
+    def cancel_statement(self) -> None:
+        """Cancel the function's running statement from a background thread.
+
+        Otherwise the statement would keep running and holding its locks, even after its process was killed.
+        """
+
+        def cancel() -> None:
+            with self._cancelling, suppress(Exception):  # The function may be closing the connection.
+                for watched in self._watched if self._is_watching else ():
+                    watched.cancel_statement()
+
+        if not self._cancelling.locked():
+            threading.Thread(target=cancel, name="recovery-cancel", daemon=True).start()
+
     def blocks_other_writers(self) -> bool:
         """Whether the task function's open transaction would conflict with a write on another connection.
 
@@ -181,7 +196,8 @@ class SessionGuard:
             _refuse(OWN_COMMIT)
 
     def _stop(self) -> None:
-        self._is_watching = False
+        with self._cancelling:  # A late cancellation must not hit the connection's next user.
+            self._is_watching = False
         self._stack.close()
         for inner in self._inner.copy().values():
             inner.stop()
@@ -339,6 +355,11 @@ class _OwnSession(_WatchedSession):
     def has_sent_write(self) -> bool:
         """Whether the session's open transaction has written to the queue's database. Safe to call from any thread."""
         return self._saw_write and self._wrote_on is self._connection and self._is_connected()
+
+    def cancel_statement(self) -> None:
+        """Cancel the statement that the session is running in another thread, if any."""
+        if (connection := self._connection) is not None and self._is_connected():
+            backend_of(connection).cancel_statement(connection)
 
     def _is_connected(self) -> bool:
         return self._connection is not None and not (self._connection.closed or self._connection.invalidated)

@@ -38,13 +38,15 @@ from recovery.worker.execution.state import log_outcomes
 from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool import reloading
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
-from recovery.worker.pool.processes import REPLACE, Job, Note, Processes, kill_programs
-from recovery.worker.worker import GEVENT_REMEDY, Worker, call_failure_hooks
+from recovery.worker.pool.processes import REPLACE, RESTART_SECONDS, Job, Note, Processes, kill_programs
+from recovery.worker.worker import GEVENT_REMEDY, StartHookError, Worker, call_failure_hooks
 
 R = TypeVar("R")
 OBJECTS_PER_SLOT: Final = 40
 PURGE_SECONDS: Final = 60.0
 RECEIPTS_SECONDS: Final = 3_600.0
+START_RETRIES: Final = 30
+"""How many times in a row a replacement process is restarted because an `on_start` hook has failed."""
 HANDOVER_BYTES: Final = 16_000_000
 """The size of the buffer in which a process passes state to its replacement. Unwritten pages use no memory."""
 
@@ -136,6 +138,7 @@ class WorkerPool:
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
         self._pipe = None if config.metrics_address is None else metrics.AttemptPipe()
         self._pulses = None if config.metrics_address is None else metrics.Pulses(config.concurrency)
+        self._start_retries_left = mmap.mmap(-1, config.concurrency)
         self._has_begun = mmap.mmap(-1, 1)
         self._has_failed = mmap.mmap(-1, 1)
         """Whether any task has failed permanently. The flag is in shared memory, so it survives a process's death."""
@@ -168,8 +171,19 @@ class WorkerPool:
         return jobs
 
     def _work(self, number: int, note: Note) -> int:
-        with nullcontext() if self._pulses is None else self._pulses.beating(number):
-            return self._run_worker(number, note)
+        # The first process has no retries, so that a broken hook ends the command immediately.
+        retries_left = self._start_retries_left[number - 1]
+        self._start_retries_left[number - 1] = START_RETRIES
+        try:
+            with nullcontext() if self._pulses is None else self._pulses.beating(number):
+                return self._run_worker(number, note)
+        except StartHookError as error:
+            if not retries_left:
+                raise
+            self._start_retries_left[number - 1] = retries_left - 1
+            logger.warning("%s The process will be started again.", error)
+            time.sleep(RESTART_SECONDS)
+            return REPLACE
 
     def _run_worker(self, number: int, note: Note) -> int:
         config = self._config

@@ -545,3 +545,29 @@ def test_11_27_doctor_checks_a_named_wait(queue):
     assert outcomes() == ["goes on"] * 2
     event = "settled"
     assert outcomes() == ["fails"] * 2
+
+
+@pytest.mark.parametrize(
+    "sender", [lambda function: function, lambda function: function.using(priority=1)], ids=["plain", "using"]
+)
+def test_11_21_the_sends_of_two_functions_are_different_steps(queue, sender):
+    app = App()
+    outcomes = []
+    apologize = app.task(lambda order: outcomes.append("apology"), name="apologize")
+    invoice = app.task(lambda order: outcomes.append("invoice"), name="invoice")
+    ship = app.task(lambda: outcomes[0], name="ship", max_attempts=1)
+
+    @app.task(steps=True)
+    def fulfil(task):
+        try:
+            task.call(ship.message())
+        except CallFailed as error:
+            task.once(sender(apologize).send, 7)
+            raise RuntimeError from error
+        task.once(sender(invoice).send, 7)
+
+    task_id = queue.send(fulfil.message()).task_id
+    run_claimable(queue, app)
+    queue.retry(task_id)
+    run_claimable(queue, app)
+    assert outcomes == ["apology", "invoice"]
