@@ -1,4 +1,4 @@
-"""Workers of 97339b4 keep running while the tables are migrated, and then share the work with new ones (9.2)."""
+"""Released workers keep running while the tables are migrated, and then share the work with new ones (9.2)."""
 
 import subprocess
 from collections import Counter
@@ -17,25 +17,25 @@ def handler(payload):
     time.sleep(0.02)
     if payload["n"] % 10 == 0:
         raise recovery.Permanent("no such order")
-    return recovery.__version__
+    return recovery.__file__
 """
 
 
-@pytest.fixture
-def commands(tmp_path, empty_url):
+@pytest.fixture(params=["97339b4", "9c4868f"])
+def commands(request, tmp_path, empty_url):
     """The commands of both releases. Python prefers the package in the folder where it runs."""
     old, new = (Command(tmp_path / name, empty_url) for name in ("old", "new"))
     for command in (old, new):
         command.folder.mkdir()
         (command.folder / "shop.py").write_text(SHOP)
-    archive = subprocess.check_output(["git", "archive", "97339b4", "recovery", "migrations"], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", request.param, "recovery", "migrations"], cwd=ROOT)
     subprocess.run(["tar", "x"], input=archive, cwd=old.folder, check=True)
     yield old, new
     old.close()
     new.close()
 
 
-def test_9_2_workers_of_97339b4_run_through_the_upgrade(commands, tmp_path):
+def test_9_2_released_workers_run_through_the_upgrade(commands, tmp_path):
     (old, new), work = commands, ("work", "--handler", "shop:handler", "--concurrency", 2)
     assert old.end(old.start("migrate")).code == 0
     workers = [old.start(*work)]
