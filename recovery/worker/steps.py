@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -21,9 +21,10 @@ from recovery.errors import InvalidEnvelope, chain_of
 from recovery.model.messages import Duration, Message, Payload
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import BATCH_MAX
-from recovery.model.workflows.arguments import CallTarget, function_name, hash_arguments
+from recovery.model.workflows.arguments import CallTarget, argument_snapshot, function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
 from recovery.model.workflows.stored_steps import WantedStep
+from recovery.storage.log import warn_once
 from recovery.worker import wanted_steps
 from recovery.worker.replay import Replay, Step, value_of
 
@@ -220,7 +221,7 @@ class Steps(_BaseSteps):
             with replay.guarded():
                 step = Step(wanted(), failures, function=function)
             if not replay.take(step) and function is not None:
-                with replay.guarded(is_users_code=True):
+                with replay.guarded(is_users_code=True), _warning_of_changes(function):
                     step.returned.append(function())
                 with replay.guarded():
                     replay.result_of(replay.store(step))
@@ -358,7 +359,7 @@ class AsyncSteps(_BaseSteps):
                 await _result_of(future)
         if step.items or function is None:
             return step.items
-        with replay.guarded(is_users_code=True):
+        with replay.guarded(is_users_code=True), _warning_of_changes(function):
             if inspect.iscoroutinefunction(function):
                 step.returned.append(await function())
             else:
@@ -369,6 +370,19 @@ class AsyncSteps(_BaseSteps):
         with replay.guarded():
             await _result_of(storing)
         return step.items
+
+
+@contextmanager
+def _warning_of_changes(function: Callable[[], Any]) -> Iterator[None]:
+    """Warn if the function of a `once` step changes its arguments, because a replay skips the function."""
+    call = partial(function)
+    before = argument_snapshot(call)
+    yield
+    with suppress(Exception):  # The function has run, so nothing may keep its value from being stored.
+        if argument_snapshot(call) != before:
+            warn_once(
+                f"once({function_name(call)}) changed an argument, which a replay will not do. Return the new value."
+            )
 
 
 def _answer_of(items: list[StepItem], *, with_comment: bool) -> str | tuple[str, str | None]:

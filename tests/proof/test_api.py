@@ -19,6 +19,7 @@ REPEATABLE = ["--generation-deterministic", "--workers", "1"]
 
 
 @on_sqlite
+@pytest.mark.timeout(900)  # It takes minutes even on a quiet machine.
 def test_generated_requests(command, tmp_path):
     """Thousands of valid and invalid requests: no internal error, no invalid one is accepted, and answers fit."""
     with Queue.open(command.url) as queue:

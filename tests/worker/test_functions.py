@@ -87,7 +87,7 @@ def test_4_19_options_and_duplicates(queue, engine, app, clock):
     assert [(task.key, task.available_at - clock.now) for task in sent(queue)] == [("7", 60), (None, 0)]
     with pytest.raises(InvalidEnvelope, match="has its payload"):
         queue.send(first.message(1), {})
-    with pytest.raises(InvalidEnvelope, match="Send its message"):
+    with pytest.raises(InvalidEnvelope, match="Pass its message"):
         queue.send(first)
     with pytest.raises(AttributeError, match=r"function\.send"):
         first.delay(1)
@@ -419,3 +419,15 @@ def test_5_7_the_reason_says_that_sqlite_was_locked(queue, app, engine):
     task_id = queue.send(f.message()).task_id
     run_claimable(queue, app)
     assert queue.task(task_id).reason.startswith("OperationalError: database is locked. SQLite has one writer")
+
+
+def test_17_4_a_task_of_an_unknown_function_uses_no_start(open_queue):
+    queue = open_queue(principal="shop")
+    app = App()
+    known = app.task(lambda: None, name="known")
+    queue.limit("default", rate="1/hour")
+    queue.send("default", {"recovery:function": "newer"})
+    run_claimable(queue, app)
+    task_id = queue.send(known.message()).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).state == "done"

@@ -162,7 +162,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
     if sender is None:
         raise Misconfigured("The message has no sender. Pass principal=... to Queue.open or to Settings.")
     if callable(to):
-        raise InvalidEnvelope("to is a function. Send its message: queue.send(function.message(...))", field="to")
+        raise InvalidEnvelope("to is a function. Pass its message instead: function.message(...)", field="to")
     if isinstance(payload, Message):
         raise InvalidEnvelope("A Message already names its queue. Write queue.send(message).", field="payload")
     queue = checked_text(to, "to")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import tzinfo
 from functools import partial
 from itertools import chain, islice
 from types import CellType, ModuleType
@@ -57,6 +58,12 @@ def hash_arguments(call: partial[Any]) -> str:
     return f"{first[:HASH_CHARACTERS]}{HASH_DELIMITER}{second}{HASH_DELIMITER}{first[HASH_CHARACTERS:]}"
 
 
+def argument_snapshot(call: partial[Any]) -> list[str | None]:
+    """Encode the arguments of a `once` step, to detect whether its function changes them. No row is loaded."""
+    values = (*call.args, *call.keywords.values())
+    return [_encoded(value, _RowsByIdentity("argument", JSON_VALUES_MAX)) for value in values]
+
+
 def hashes_in(arguments: str) -> list[str]:
     """Unpack the string from `hash_arguments` into a list of hashes.
 
@@ -103,11 +110,12 @@ class CallTarget:
     def of(cls, call: partial[Any]) -> CallTarget:
         function = inspect.unwrap(call.func) if inspect.isfunction(call.func) else call.func
         code = getattr(function, "__code__", None)
-        # A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even
-        # an identical argument may have been mutated between the calls.
-        return cls(
-            id(code) if code else None, [object()] if call.args or call.keywords else _implicit_inputs(call.func)
-        )
+        # An argument gets a unique placeholder, because even the same object may have been mutated between the calls.
+        # The time zone in `once(datetime.now, UTC)` is immutable.
+        arguments = [
+            value if isinstance(value, tzinfo) else object() for value in (*call.args, *call.keywords.values())
+        ]
+        return cls(id(code) if code else None, [*arguments, *_implicit_inputs(call.func)])
 
     def may_differ_from(self, other: CallTarget) -> bool:
         """Return whether two calls of one function may use different objects, as `a.save()` and `b.save()` do."""

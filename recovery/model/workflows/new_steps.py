@@ -113,6 +113,8 @@ def once_step(
 
 def sleep_step(number: int, seconds: object) -> NewStep:
     """Build a step that sleeps for `seconds`."""
+    if isinstance(seconds, int | float) and seconds < 0:  # A late workflow may sleep until a time that has passed.
+        seconds = 0
     return NewStep(number, StepKind.SLEEP, seconds=checked_delay(seconds, "seconds"))
 
 

@@ -7,7 +7,9 @@ import itertools
 import random
 import sqlite3
 import threading
+import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 import sqlalchemy as sa
@@ -571,3 +573,32 @@ def test_11_21_the_sends_of_two_functions_are_different_steps(queue, sender):
     queue.retry(task_id)
     run_claimable(queue, app)
     assert outcomes == ["apology", "invoice"]
+
+
+@in_each_way
+def test_11_6_a_once_that_changes_its_argument_is_warned_of(firm, queue, caplog):
+    def redeem(order):
+        order["cents"] -= 300
+
+    redeem.__name__ += uuid.uuid4().hex  # Each process warns only once about a function.
+
+    @firm.handler
+    async def request(payload, task):
+        await firm.step(task.once(len, payload))
+        await firm.step(task.once(redeem, payload))
+
+    queue.send("request", {"cents": 1_000})
+    firm.run()
+    (warning,) = caplog.messages
+    assert redeem.__name__ in warning
+
+
+def test_11_7_a_workflow_can_read_the_time_twice_and_sleep_until_a_past_time(queue):
+    def remind(_payload, task):
+        task.once(datetime.now, UTC)
+        task.sleep(-5)
+        task.once(datetime.now, UTC)
+        task.sleep(1)
+
+    assert run_request(queue, remind, queue.send("default", {}).task_id).state == "done"
+    assert not queue.overview().attention
