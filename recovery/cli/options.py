@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
@@ -118,10 +118,12 @@ class Location:
 
     url: str
     table_prefix: str
+    limits: Mapping[str, Any] = field(default_factory=dict)
+    """The limits of the App that --app names."""
 
     def open(self, **settings: Any) -> Queue:
         """Open the queue at this location."""
-        return open_database(Queue, self.url, self.table_prefix, **settings)
+        return open_database(Queue, self.url, self.table_prefix, **{**self.limits, **settings})
 
 
 _DATABASE_URL: Final = _url(f"{DATABASE}.{DEFAULT}", database_only)

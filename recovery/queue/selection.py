@@ -59,8 +59,13 @@ def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
     A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child.
     """
     seen = set()
+    children = {}
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
-        for task in found(queue, replace(wanted, state=state), newest=state not in (SUSPENDED, OPEN)):
-            if task.task_id not in seen and task.caller not in seen:
+        for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):
+            if task.caller is not None:
+                children[task.task_id] = task
+            elif task.task_id not in seen:
                 yield task
             seen.add(task.task_id)
+    # Children come last, because cancelling one before its workflow would wake the workflow.
+    yield from (task for task in children.values() if task.caller not in seen)

@@ -95,3 +95,11 @@ def test_4_32_a_plain_handler_of_up_has_the_limits_of_the_app(run, command):
 def test_4_32_a_broken_app_in_the_variable_names_the_way_out(command):
     _, errors = command.start("status", RECOVERY_APP="missing:app").communicate(timeout=120)
     assert "To go on without it, pass --url." in " ".join(errors.split())
+
+
+@pytest.mark.slow
+def test_4_32_a_command_has_the_apps_limits_even_without_a_flag_for_them(run, command):
+    shop = command.folder / "shop.py"
+    shop.write_text(shop.read_text().replace("attempts_max=50", "json_bytes_max=2_000"))
+    run("migrate", "--app", "shop:app")
+    assert "2000" in command.end(command.start("send", "--app", "shop:app", "--as", "me", "x" * 3_000)).err

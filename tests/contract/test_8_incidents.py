@@ -909,3 +909,10 @@ def test_a_bulk_cancellation_finds_a_task_that_changes_its_state_meanwhile(queue
     monkeypatch.setattr(Queue, "tasks", release_and_list)
     run("recovery cancel --function invoice --yes")
     assert (claims, queue.count_tasks(state="cancelled")) == ([], 1)
+
+
+def test_a_bulk_cancellation_does_not_wake_a_workflow_by_cancelling_its_wait(queue, run):
+    queue.send("default", {}, message_id="order")
+    run_claimable(queue, lambda _, task: task.wait_for("paid", sender="shop"))
+    assert run("recovery cancel --queue default --yes").count("cancelled") == 1
+    assert queue.count_tasks(state="open") == 0

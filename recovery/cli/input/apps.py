@@ -49,7 +49,14 @@ NEEDS_APP: Final = (
     "The code of {name} supplies the credentials for its database, and this command does not import it. Name a "
     "complete URL with --url, or run `recovery serve --app` and `recovery work --app`."
 )
-LIMIT_SETTINGS: Final = ("retention_seconds", "lease_seconds", "attempts_max", "max_hops", "chain_tasks_max")
+LIMIT_SETTINGS: Final = (
+    "retention_seconds",
+    "lease_seconds",
+    "attempts_max",
+    "max_hops",
+    "chain_tasks_max",
+    "json_bytes_max",
+)
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
 """Maps each setting that selects the tables within a database to the options that override it."""
 
@@ -318,9 +325,14 @@ def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -
     return place
 
 
+def limits_of(place: Place) -> dict[str, Any]:
+    """Return the limits that an App sets, as arguments for `Queue.open`."""
+    return {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
+
+
 def settings_for_options(place: Place) -> dict[str, Any]:
     """Convert an App's limits, such as its retention period, to values for the matching command-line options."""
-    limits = {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
+    limits = limits_of(place)
     settings = Settings(**limits)
     options = {name: getattr(settings, name) for name in limits}
     if "retention_seconds" in options:
