@@ -777,3 +777,11 @@ def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
 def test_a_missing_settings_file_costs_no_attempt(shop):
     task = shop.task("echo 'Error: Settings file not found: missing.json'; exit 1")
     assert (task.state, task.attempts) == ("pending", 0)
+
+
+@on_sqlite
+def test_an_agent_has_its_own_pwd_and_no_background_tasks_and_is_told_not_to_stash(shop):
+    shop.task('cat /proc/$$/environ > "$HOME/environment"')
+    variables = set(shop.read("environment").split("\0"))
+    assert {f"PWD={shop.read('place')}", "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS=1"} <= variables
+    assert "git stash" in shop.read("prompt")

@@ -231,3 +231,8 @@ def test_once_keeps_output_that_is_written_to_dev_stdout(run):
 def test_a_daemon_that_has_exited_is_gone_while_the_script_still_runs(run):
     script = "pid=$(sleep 0.1 >&2 & echo $!); for _ in $(seq 200); do kill -0 $pid || exit 0; sleep 0.1; done; exit 65"
     assert run(script).state == "done"
+
+
+@on_sqlite
+def test_a_filter_of_a_scripts_output_may_finish_after_the_script(run):
+    assert run("bash -c 'exec > >(sleep 0.3; cat); echo filtered'").result == "filtered"

@@ -62,6 +62,9 @@ from recovery.worker.loop import logger
 
 __all__ = ["AGAIN", "REQUEST", "AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
 
+NO_BACKGROUND_TASKS: Final = "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS"
+"""Set by default, because with background tasks, Claude Code reports success before its work is finished."""
+NO_STASH: Final = "Do not use `git stash`: the stash is shared with other worktrees. Use a temporary commit or a copy."
 OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
 """The limit on an agent's standard output. It is high because the agent prints an event for every action."""
 WORK_LOST: Final = "work-lost"
@@ -121,7 +124,7 @@ class AgentHandler:
         self._queue = queue
         self._runs = Runs(queue)
         self._name = Path(agent).name
-        self._instructions = instructions
+        self._instructions = instructions if repository is None else f"{NO_STASH}\n\n{instructions}"
         self._check = None if check is None else Check(self._runs, check, url_of(queue), check_copy)
         self._folder = Path(folder or ".").absolute()
         self._sends_to = list(sends_to)
@@ -354,6 +357,7 @@ class AgentHandler:
             prompt = self._profile.escaped(prompt, self._instructions.strip())
             lock = lock_of(place)
         options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {HIDDEN: "1"}}
+        options["environment"][NO_BACKGROUND_TASKS] = os.environ.get(NO_BACKGROUND_TASKS, "1")
         options["bytes_max"] = OUTPUT_BYTES_MAX
         options |= {"chain": conversation.chain, "step": conversation.next_step, "arguments": self._fingerprint}
         options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}

@@ -34,6 +34,8 @@ from typing import IO, Any
 POLL_SECONDS = 0.05
 POLITE_SECONDS = 1.0
 """The grace period between SIGTERM and SIGKILL."""
+FILTER_SECONDS = 3.0
+"""How long a leftover process, such as the filter in `exec > >(tee log)`, may keep writing the program's output."""
 OUTPUT_SECONDS = 10.0
 """How long to wait for the end of standard output, which an unrelated process may be keeping open."""
 LOG_BYTES = 1024 * 1024
@@ -91,7 +93,9 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
         reap_orphans(program.pid)
         time.sleep(POLL_SECONDS)
-    if why is not None and run.get("cancel_seconds"):
+    if why is None:
+        output.join(FILTER_SECONDS)
+    elif run.get("cancel_seconds"):
         program.terminate()
         with suppress(subprocess.TimeoutExpired):
             program.wait(run["cancel_seconds"])
@@ -157,7 +161,7 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start the program in a new process session, with its standard input connected to a file."""
     inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
-    environment = {**inherited, **run["environment"], MARK: str(folder)}
+    environment = {**inherited, "PWD": run["cwd"], **run["environment"], MARK: str(folder)}
     if (folder / "bin").exists() and os.pathsep not in str(folder):
         environment["PATH"] = os.pathsep.join([str(folder / "bin"), *os.get_exec_path(environment)])
     with (folder / "input").open("rb") as stdin, (folder / "output").open("wb") as out:
