@@ -72,8 +72,8 @@ PATCHED_SOCKETS: Final = (
 )
 
 
-class StartHookError(Misconfigured):
-    """An `on_start` hook raised an exception."""
+class StartError(Misconfigured):
+    """The user's code could not be loaded, or an `on_start` hook raised an exception."""
 
 
 class Worker(FormerWorkerMethods):
@@ -249,7 +249,7 @@ class Worker(FormerWorkerMethods):
         for hook in self.app.start_hooks:
             if (error := await call_hooks([hook])) is not None:
                 details = f" {error}" if isinstance(error, Misconfigured) else ""  # Other messages may contain secrets.
-                raise StartHookError(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
+                raise StartError(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
 
     async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
         try:

@@ -110,8 +110,9 @@ def test_4_30_the_health_check_fails_while_the_worker_is_frozen(command, queue):
 
 @pytest.mark.slow
 @on_sqlite
-def test_4_30_a_replacement_whose_start_hook_fails_is_started_again(command, queue):
-    hook = "@app.on_start\ndef start():\n    os.makedirs('starts/' + str(os.getpid()))\n"
+@pytest.mark.parametrize("block", ["@app.on_start\ndef start():", "if True:"], ids=["hook", "import"])
+def test_4_30_a_replacement_whose_start_fails_is_started_again(command, queue, block):
+    hook = block + "\n    os.makedirs('starts/' + str(os.getpid()))\n"
     (command.folder / "shop.py").write_text(SHOP + hook + "    assert len(os.listdir('starts')) != 2")
     queue.send_all([Message("default", PLAIN) for _ in range(2)])
     assert command.run("work", "--app", "shop:app", "--drain", "--max-tasks", 1).code == 0
@@ -126,3 +127,11 @@ def test_4_30_an_abandoned_thread_does_not_keep_a_process_from_ending(command, q
     (command.folder / "shop.py").write_text(imports + SHOP + fetch)
     queue.send("default", {"recovery:function": "fetch"}, max_attempts=1)
     assert "asyncio.to_thread" in command.run("work", "--app", "shop:app", "--drain").err
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_30_a_shared_process_pool_does_not_keep_a_process_from_ending(command, queue):
+    pool = "import concurrent.futures\npool = concurrent.futures.ProcessPoolExecutor(1)\n"
+    (command.folder / "shop.py").write_text(pool + SHOP + "app.on_start(lambda: pool.submit(abs, 1).result())")
+    assert command.run("work", "--app", "shop:app", "--drain").code == 0

@@ -523,3 +523,11 @@ def test_4_26_a_timeout_cancels_the_sessions_statement(open_queue, database_url,
     sleepers = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         wait_for(lambda: not connection.scalar(sa.text(f"SELECT EXISTS ({sleepers})")))
+
+
+@only_postgresql
+def test_4_26_a_connect_listener_may_leave_a_transaction_open(shop):
+    shop.engine.dispose()
+    sa.event.listen(shop.used_engine, "connect", lambda driver, _: driver.cursor().execute("SELECT 1"))
+    reward = shop.task(name="reward")(lambda session: session.add(Point(order_id=7)))
+    assert shop.run(reward.message()).state == "done"

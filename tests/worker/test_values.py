@@ -428,3 +428,19 @@ def test_4_20_a_set_of_strings_has_the_same_order_in_every_process():
     letters = list("abcdefghijklmnop")
     assert echo(Tagged).message(Tagged(Tags={1: [set(letters)]})).payload["data"] == {"Tags": {"1": [letters]}}
     assert echo(dict[int, set[str]]).message({1: set(letters)}).payload["data"] == {"1": letters}
+
+
+class Ordered(pydantic.BaseModel):
+    paths: set[Path]
+    decorated: set[str]
+    annotated: Annotated[set[str], pydantic.PlainSerializer(lambda names: sorted(names, reverse=True))]
+
+    @pydantic.field_serializer("decorated")
+    def newest_first(self, names):
+        return sorted(names, reverse=True)
+
+
+def test_4_20_a_set_is_sorted_unless_it_has_its_own_serializer():
+    names = list("abcdefgh")
+    data = echo(Ordered).message(Ordered(paths=names, decorated=names, annotated=names)).payload["data"]
+    assert data == {"paths": names, "decorated": names[::-1], "annotated": names[::-1]}

@@ -18,9 +18,9 @@ from typing import Any
 from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.aliases import attribute_names
 from recovery.model.encoding.annotations import lost_field, serialize_by_class
 from recovery.model.encoding.comparison import field_names
+from recovery.model.encoding.sets import with_sorted_sets
 from recovery.model.messages import Envelope, Message
 
 
@@ -179,28 +179,6 @@ def _json_form(value: Any) -> Any:
     if isinstance(value, set | frozenset):  # Sort, so that equal messages get the same fingerprint.
         return sorted(value, key=repr)
     return list(value) if isinstance(value, tuple) else value
-
-
-def with_sorted_sets(plain: Any, value: Any) -> Any:
-    """Sort the lists in `plain` that pydantic made from sets in `value`, so that every process gets the same JSON."""
-    if getattr(type(value), "__pydantic_root_model__", False):
-        value = value.root
-    if plain is value or type(plain) not in (list, dict):
-        return plain
-    if type(plain) is dict:
-        if isinstance(value, Mapping):
-            members = dict(zip(plain, value.values(), strict=False))
-        elif is_model(value):
-            names = attribute_names(type(value))
-            members = {key: getattr(value, names.get(key) or key, None) for key in plain}
-        else:
-            return plain
-        return {key: with_sorted_sets(item, members.get(key)) for key, item in plain.items()}
-    if isinstance(value, list | tuple) and len(value) == len(plain):
-        return list(map(with_sorted_sets, plain, value))
-    # Only these types have random hashes. Other sets keep their order, on which stored fingerprints depend.
-    is_shuffled = isinstance(value, set | frozenset) and any(isinstance(item, str | Enum | date) for item in value)
-    return sorted(plain) if is_shuffled and all(type(item) is str for item in plain) else plain
 
 
 def result_as_text(result: Any) -> str:

@@ -15,7 +15,8 @@ from typing import Any, Union, get_args, get_origin
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, type_name
 from recovery.model.encoding.comparison import Change, changes, first_difference, located
-from recovery.model.encoding.conversion import Conversion, LooseConversion, with_sorted_sets
+from recovery.model.encoding.conversion import Conversion, LooseConversion
+from recovery.model.encoding.sets import with_sorted_sets
 from recovery.model.encoding.unknown_fields import restore_dropped_keys
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json
 

@@ -31,6 +31,7 @@ from recovery.queue.places import is_same_place
 from recovery.repositories.short_paths import Completion
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends import backend_of
+from recovery.storage.backends.postgresql.sessions import IN_TRANSACTION
 from recovery.storage.sessions import is_instance
 from recovery.storage.urls import without_secrets
 from recovery.task_session import TaskSession
@@ -268,6 +269,9 @@ def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> Non
     attempt = handlers.current.get()
     engine = attempt.session_engine if isinstance(attempt, Attempt) else None
     if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):
+        info = getattr(pooled.driver_connection, "info", None)
+        if info is not None and info.transaction_status == IN_TRANSACTION:
+            return  # A `connect` listener has just used this connection, and psycopg cannot ping in a transaction.
         try:
             engine.dialect.do_ping(driver)
         except Exception as error:

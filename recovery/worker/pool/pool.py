@@ -39,14 +39,14 @@ from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool import reloading
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
 from recovery.worker.pool.processes import REPLACE, RESTART_SECONDS, Job, Note, Processes, kill_programs
-from recovery.worker.worker import GEVENT_REMEDY, StartHookError, Worker, call_failure_hooks
+from recovery.worker.worker import GEVENT_REMEDY, StartError, Worker, call_failure_hooks
 
 R = TypeVar("R")
 OBJECTS_PER_SLOT: Final = 40
 PURGE_SECONDS: Final = 60.0
 RECEIPTS_SECONDS: Final = 3_600.0
 START_RETRIES: Final = 30
-"""How many times in a row a replacement process is restarted because an `on_start` hook has failed."""
+"""How many times in a row a replacement process is restarted because its import or `on_start` has failed."""
 HANDOVER_BYTES: Final = 16_000_000
 """The size of the buffer in which a process passes state to its replacement. Unwritten pages use no memory."""
 
@@ -171,13 +171,13 @@ class WorkerPool:
         return jobs
 
     def _work(self, number: int, note: Note) -> int:
-        # The first process has no retries, so that a broken hook ends the command immediately.
+        # The first process has no retries, so that broken code ends the command immediately.
         retries_left = self._start_retries_left[number - 1]
         self._start_retries_left[number - 1] = START_RETRIES
         try:
             with nullcontext() if self._pulses is None else self._pulses.beating(number):
                 return self._run_worker(number, note)
-        except StartHookError as error:
+        except StartError as error:
             if not retries_left:
                 raise
             self._start_retries_left[number - 1] = retries_left - 1
@@ -240,7 +240,7 @@ class WorkerPool:
 
     def _wait_for_fix(self, error: Misconfigured, reporter: Reporter) -> int:
         if not self._config.reload:
-            raise error
+            raise StartError(str(error)) from error
         reporter.load_failed(error)
         reloading.wait_for_change(error)
         return REPLACE

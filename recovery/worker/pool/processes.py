@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from recovery.errors import Misconfigured, RecoveryError
+from recovery.storage.forks import is_patched
 from recovery.worker.loop import SIGNALS, logger, stop_signals
 
 POLL_SECONDS: Final = 0.2
@@ -38,6 +39,9 @@ KILL_SECONDS: Final = 4.0
 """How long after the grace period the remaining processes are killed."""
 LAST_SECONDS: Final = 2.0
 """How long the supervisor waits for tasks to be released after a second stop signal."""
+EXECUTORS_SECONDS: Final = 3.0
+"""How long an exiting process waits for its thread pools and process pools before it runs its `atexit` functions."""
+EXIT_SECONDS: Final = 60.0
 UNUSABLE: Final = 78
 """The exit code for an unusable database or option, where restarting the process would not help."""
 REPLACE: Final = 75
@@ -208,7 +212,7 @@ class Processes:
             traceback.print_exc()
         finally:
             with suppress(Exception):
-                atexit._run_exitfuncs()  # `os._exit` does not run the atexit callbacks.
+                _run_exit_functions(code)
                 sys.stdout.flush()
                 sys.stderr.flush()
             os._exit(code)
@@ -282,6 +286,22 @@ class Processes:
                 continue  # An `after_death` process exits on its own.
             with suppress(OSError):
                 (os.killpg if number == signal.SIGKILL else os.kill)(process_id, number)
+
+
+def _run_exit_functions(code: int) -> None:
+    """Do the cleanup of a normal exit, which `os._exit` skips. If that takes too long, exit with `code`."""
+
+    def stop_executors() -> None:
+        for callback in reversed(getattr(threading, "_threading_atexits", [])):
+            callback()
+
+    if not is_patched("threading"):
+        threading.Timer(EXIT_SECONDS, os._exit, [code]).start()
+        # This must come first, because multiprocessing's exit function waits for the processes of every pool.
+        stopping = threading.Thread(target=stop_executors)
+        stopping.start()
+        stopping.join(EXECUTORS_SECONDS)
+    atexit._run_exitfuncs()
 
 
 def _kill_group_when_pipe_closes(read_end: int) -> None:
