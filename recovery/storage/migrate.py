@@ -38,7 +38,8 @@ log = logging.getLogger("recovery")
 UNDEFINED_TABLE: Final = "42P01"
 NAME_TAKEN: Final = (
     "The database already has a table or index with a name that recovery needs. Choose a table_prefix or, on "
-    "PostgreSQL, a schema. Nothing was changed."
+    "PostgreSQL, a schema. If the tables are recovery's own, restore the row with their revision in the table "
+    "recovery_version. Nothing was changed."
 )
 Run = Callable[[sa.Connection], bool]
 """A function that runs an Alembic command, and returns whether the resulting tables should be validated."""

@@ -531,3 +531,30 @@ def test_4_26_a_connect_listener_may_leave_a_transaction_open(shop):
     sa.event.listen(shop.used_engine, "connect", lambda driver, _: driver.cursor().execute("SELECT 1"))
     reward = shop.task(name="reward")(lambda session: session.add(Point(order_id=7)))
     assert shop.run(reward.message()).state == "done"
+
+
+def test_4_26_a_session_needs_no_autobegin(shop):
+    shop.app.session.configure(autobegin=False)
+    reward = shop.task(name="reward")(lambda session: session.add(Point(order_id=7)))
+    assert (shop.run(reward.message()).state, shop.points()) == ("done", [7])
+
+
+@only_postgresql
+def test_4_26_a_read_only_session_fails_with_that_error(shop):
+    @shop.task()
+    def report(session):
+        session.execute(sa.text("SET TRANSACTION READ ONLY"))
+
+    assert shop.run(report.message()).last_error.startswith("ReadOnly")
+
+
+@only_sqlite
+def test_4_26_two_slots_never_share_the_connection_of_a_static_pool(open_queue, database_url, caplog):
+    engine = sa.create_engine(database_url, poolclass=sa.StaticPool, connect_args={"check_same_thread": False})
+    app = App(session=sessionmaker(engine))
+    app.queue("default", slots=2)
+    reward = app.task(lambda session: wait_for(lambda: "StaticPool" in caplog.text), name="reward", session=True)
+    queue = open_queue(principal="shop")
+    queue.send_all([reward.message(), reward.message()])
+    assert "released" in [outcome.kind for outcome in run_claimable(queue, app)]
+    engine.dispose()

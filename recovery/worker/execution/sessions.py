@@ -171,8 +171,13 @@ class Sessions:
             self._in_use.remove(session)
 
     def _prepared(self, session: Session, attempt: Attempt) -> SessionGuard:
+        session.autobegin = True
         try:
             bind = session.get_bind()
+            if isinstance(bind.engine.pool, sa.StaticPool) and len(self._in_use) > 1:
+                raise Misconfigured(
+                    "With a StaticPool, concurrent tasks would share one transaction. Use another pool."
+                )
             if not backend_of(bind).has_one_writer:  # SQLite needs no ping, because it has no server to restart.
                 attempt.session_engine = bind.engine
             if bind.engine not in self._checked_engines:
