@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
 from dataclasses import fields
 from typing import Any, Final
 
 from starlette.requests import Request
+from starlette.types import Message as Received
 
 from recovery.errors import InvalidEnvelope
 from recovery.http.problems import NOT_FOUND, Problem
@@ -17,6 +20,7 @@ from recovery.model.validation import is_text_key
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 BODY_SECONDS: Final = 30.0
+READ_AHEAD_SECONDS: Final = 5.0
 FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
 """The fields, besides `to`, that a follow-up message of a task may have."""
 SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops"}
@@ -29,11 +33,28 @@ async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
     return bytes(data)
 
 
+async def read_ahead(request: Request, bytes_max: int) -> Request:
+    """Buffer the start of the body, and return a request from which it can be read even if the client hangs up."""
+    if _is_declared_larger(request, bytes_max):
+        return request
+    buffered: deque[Received] = deque()
+    size_bytes = 0
+    with suppress(TimeoutError):
+        async with asyncio.timeout(READ_AHEAD_SECONDS):
+            while not buffered or (buffered[-1].get("more_body") and size_bytes <= bytes_max):
+                buffered.append(await request.receive())
+                size_bytes += len(buffered[-1].get("body", b""))
+
+    async def receive() -> Received:
+        return buffered.popleft() if buffered else await request.receive()
+
+    return Request(request.scope, receive)
+
+
 async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[bytes], object]) -> None:
     """Pass each chunk of the request body to a callback. Raises Problem if the body is too large or too slow."""
-    length = request.headers.get("content-length", "0")
     size_bytes = 0
-    if length.isdigit() and int(length) <= bytes_max:
+    if not _is_declared_larger(request, bytes_max):
         try:
             async with asyncio.timeout(BODY_SECONDS):
                 async for chunk in request.stream():
@@ -46,6 +67,11 @@ async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[byte
         except TimeoutError as error:
             raise Problem(408, f"The body must arrive within {BODY_SECONDS:.0f} seconds.") from error
     raise too_large(bytes_max)
+
+
+def _is_declared_larger(request: Request, bytes_max: int) -> bool:
+    length = request.headers.get("content-length", "0")
+    return not length.isdigit() or int(length) > bytes_max
 
 
 def too_large(bytes_max: int) -> Problem:

@@ -1,6 +1,8 @@
 """A webhook takes the key of a task from the body (14.19)."""
 
+import hmac
 import json
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +13,8 @@ from tests.http.webhooks import UNUSABLE, github, post, refused, standard, strip
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import also_async
+
+WAITERS = sa.text("SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))")
 
 
 @pytest.mark.parametrize("create", [github, standard, stripe])
@@ -83,12 +87,24 @@ def test_the_commands_take_and_show_a_key(command):
 @only_postgresql
 def test_14_19_a_locked_key_holds_up_only_its_own_deliveries(api, queue, open_queue):
     hook = github(queue, key="{order}")
-    waiters = sa.text(
-        "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
-    )
-    with ThreadPoolExecutor(1) as pool, queue.engine.begin() as connection:
+    with ThreadPoolExecutor(40) as pool, queue.engine.begin() as connection:
         open_queue(principal="shop").on(connection).send("review", {}, key="1")
-        held_up = pool.submit(post, api, hook, {"order": 1}, "a")
-        wait_for(lambda: connection.scalar(waiters))
+        held_up = [pool.submit(post, api, hook, {"order": 1, "n": n}, f"a{n}") for n in range(40)]
+        wait_for(lambda: connection.scalar(WAITERS))
         assert post(api, hook, {"order": 2}, "b")[0] == 202
-    assert held_up.result()[0] == 202
+    assert {answer.result()[0] for answer in held_up} == {202}
+
+
+@only_postgresql
+def test_14_4_a_delivery_is_stored_even_if_its_sender_stops_waiting(api, queue):
+    hook = github(queue)
+    signature = hmac.new(hook.secret.encode(), b"{}", "sha256").hexdigest()
+    headers = f"X-GitHub-Delivery: a\r\nX-GitHub-Event: push\r\nX-Hub-Signature-256: sha256={signature}"
+    request = f"POST {hook.path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n{headers}\r\n\r\n{{}}"
+    with queue.engine.begin() as connection, socket.create_connection(("127.0.0.1", api.port)) as sender:
+        connection.exec_driver_sql(f"LOCK TABLE {queue.settings.tables.webhooks.name}")
+        sender.sendall(request.encode())
+        wait_for(lambda: connection.scalar(WAITERS))
+        sender.shutdown(socket.SHUT_WR)
+        assert sender.recv(1) == b""
+    wait_for(queue.tasks)

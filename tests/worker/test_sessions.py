@@ -556,5 +556,6 @@ def test_4_26_two_slots_never_share_the_connection_of_a_static_pool(open_queue, 
     reward = app.task(lambda session: wait_for(lambda: "StaticPool" in caplog.text), name="reward", session=True)
     queue = open_queue(principal="shop")
     queue.send_all([reward.message(), reward.message()])
-    assert "released" in [outcome.kind for outcome in run_claimable(queue, app)]
+    with pytest.raises(Misconfigured, match="StaticPool"):
+        run_claimable(queue, app)
     engine.dispose()

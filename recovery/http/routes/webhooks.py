@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from recovery.errors import InvalidEnvelope, RateLimited, RecoveryError
+from recovery.errors import Busy, InvalidEnvelope, RateLimited, RecoveryError
 from recovery.http.problems import JsonResponse, Problem, problem_of, with_problem_responses
+from recovery.http.requests import read_ahead
 from recovery.http.routes.webhook_kinds import KINDS, Incoming
 from recovery.http.service import Service
-from recovery.model.access.webhooks import NAME, PATH_PREFIX, Webhook
+from recovery.model.access.webhooks import NAME, PATH_PREFIX, Event, Webhook, task_options
 from recovery.model.validation import JSON_DEPTH_MAX
 from recovery.repositories.access.webhooks import REFUSALS_MAX, REPLAYS_SHARE
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4
 """The size limit of a body, as a multiple of the payload limit. Form encoding can triple a payload's size."""
+STORES_MAX: Final = 8
+"""How many deliveries may use the database at once. The other connections stay free for workers."""
+TURN_SECONDS: Final = 120.0
+"""How long a delivery waits for its turn before it is refused."""
 LESS: Final = "Use the webhook's --field option to keep only part of each body."
 TOO_NEW: Final = "The webhook %r needs a newer release, so a delivery was not stored. Upgrade this service."
 UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirming its signature: %s"
@@ -42,6 +50,8 @@ class WebhookApi:
         """A cache of webhooks by name, used to verify signatures while the database is unavailable."""
         self._unrecorded: dict[tuple[str, str], Refusal] = {}
         self._recording: asyncio.Task[None] | None = None
+        self._stores = asyncio.Semaphore(STORES_MAX)
+        self._key_locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     def route(self) -> Route:
         """Return the Starlette route that receives all webhooks."""
@@ -49,6 +59,8 @@ class WebhookApi:
 
     async def _answer(self, request: Request) -> Response:
         name = request.path_params["name"]
+        bytes_max = BODY_FACTOR * self._runtime.settings.json_bytes_max
+        request = await read_ahead(request, bytes_max)  # GitHub hangs up after 10 seconds, and does not retry.
         outage = None
         try:
             webhook = await self._find(name)
@@ -60,7 +72,7 @@ class WebhookApi:
         if webhook.kind not in KINDS:
             logger.warning(TOO_NEW, name)
             raise Problem(503, TOO_NEW % name)
-        incoming = KINDS[webhook.kind](webhook, request, BODY_FACTOR * self._runtime.settings.json_bytes_max)
+        incoming = KINDS[webhook.kind](webhook, request, bytes_max)
         if handshake := incoming.handshake():
             return handshake
         try:
@@ -73,7 +85,7 @@ class WebhookApi:
         try:
             if outage:
                 raise outage
-            return await self._call(self._store, incoming, data)
+            return await self._store(incoming, data)
         except (Problem, RecoveryError) as error:
             problem = problem_of(error)
             # Leave out the retry delay, which is out of date when the record is read.
@@ -92,17 +104,18 @@ class WebhookApi:
         self._cached_webhooks[name] = webhook
         return webhook
 
-    def _store(self, incoming: Incoming, data: bytes) -> Response:
+    async def _store(self, incoming: Incoming, data: bytes) -> Response:
         if incoming.timestamp_error is not None:
             # Do not record a refusal: no task is lost, and a redelivery would never clear the record.
-            if _creates_no_task(incoming, data):
+            if await self._call(_creates_no_task, incoming, data):
                 return incoming.timestamp_error.response()
             raise incoming.timestamp_error
         try:
-            event = incoming.event(data)
+            event = await self._call(incoming.event, data)
             if isinstance(event, Response):
                 return event
-            ack = self._runtime.receive_event(incoming.webhook, event)
+            async with self._turn(incoming.webhook, event):
+                ack = await self._call(self._runtime.receive_event, incoming.webhook, event)
         except RecursionError:
             raise Problem(
                 413, f"A payload may be nested at most {JSON_DEPTH_MAX} levels deep.", "payload", JSON_DEPTH_MAX
@@ -112,6 +125,22 @@ class WebhookApi:
                 raise Problem(413, f"{error} {LESS}", error.field, error.limit) from error
             raise
         return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
+
+    @asynccontextmanager
+    async def _turn(self, webhook: Webhook, event: Event) -> AsyncIterator[None]:
+        """Wait until a delivery may use the database. Those with one key take turns, because the key may be locked."""
+        key = None
+        with suppress(InvalidEnvelope):  # Storing the delivery reports this.
+            key = task_options(webhook, event)["key"]
+        async with AsyncExitStack() as stack:
+            try:
+                async with asyncio.timeout(TURN_SECONDS):
+                    if key is not None:
+                        await stack.enter_async_context(self._key_locks.setdefault((webhook.to, key), asyncio.Lock()))
+                    await stack.enter_async_context(self._stores)
+            except TimeoutError:
+                raise Busy("Too many deliveries are waiting for the database. Deliver this one again.") from None
+            yield
 
     async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
         """Record that a webhook request was refused. If the database is down, keep trying in the background."""
