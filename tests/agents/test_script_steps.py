@@ -236,3 +236,10 @@ def test_a_daemon_that_has_exited_is_gone_while_the_script_still_runs(run):
 @on_sqlite
 def test_a_filter_of_a_scripts_output_may_finish_after_the_script(run):
     assert run("bash -c 'exec > >(sleep 0.3; cat); echo filtered'").result == "filtered"
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_the_log_says_if_a_filter_was_too_slow(queue, run):
+    task = run("bash -c 'exec > >(sleep 600; cat); echo filtered'")
+    assert "may be incomplete" in queue.logs(task.task_id).output

@@ -36,6 +36,7 @@ POLITE_SECONDS = 1.0
 """The grace period between SIGTERM and SIGKILL."""
 FILTER_SECONDS = 3.0
 """How long a leftover process, such as the filter in `exec > >(tee log)`, may keep writing the program's output."""
+OUTPUT_CUT = "recovery: A leftover process still had the output open, and was stopped. The output may be incomplete.\n"
 OUTPUT_SECONDS = 10.0
 """How long to wait for the end of standard output, which an unrelated process may be keeping open."""
 LOG_BYTES = 1024 * 1024
@@ -95,6 +96,9 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
         time.sleep(POLL_SECONDS)
     if why is None:
         output.join(FILTER_SECONDS)
+        if output.is_alive():
+            with suppress(OSError), (folder / "errors").open("a") as errors:
+                errors.write(OUTPUT_CUT)
     elif run.get("cancel_seconds"):
         program.terminate()
         with suppress(subprocess.TimeoutExpired):
