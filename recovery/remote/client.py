@@ -202,7 +202,7 @@ class Client:
     def _response_error(self, method: str, response: urllib3.BaseHTTPResponse) -> Exception:
         """Return the exception to raise for a response with a status of 300 or higher."""
         try:
-            problem = json.loads(response.data)
+            problem = json.loads(response.data) if _is_from_service(response) else {}
             kind = getattr(errors, str(problem.get("error")), None)
             if response.status == 429 and kind is errors.Busy:
                 return errors.RateLimited(problem["limit"], problem["retry_after"])
@@ -239,11 +239,13 @@ class Client:
 
 
 def _is_refusal_by_proxy(response: urllib3.BaseHTTPResponse) -> bool:
-    """Return whether a response looks like a rejection by a proxy's firewall.
+    """Return whether a response looks like a rejection by a proxy's firewall."""
+    return response.status in (400, 403, 406) and not _is_from_service(response)
 
-    The service's own errors are recognized by their `detail` field.
-    """
-    return response.status in (400, 403, 406) and b'"detail"' not in response.data
+
+def _is_from_service(response: urllib3.BaseHTTPResponse) -> bool:
+    """Return whether an error response is the service's own, and not that of a proxy or another application."""
+    return response.headers.get("Content-Type", "").startswith("application/problem+json")
 
 
 def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.RecoveryError:

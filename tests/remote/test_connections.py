@@ -132,7 +132,7 @@ def test_a_refusal_after_a_lost_answer_leaves_the_doubt(gateway, problem):
     """The message may be stored, so the sender must not hear that nothing was changed."""
     answers = [Response(status_code=504)]
     with Queue.open(gateway.url) as remote:
-        refusal = JSONResponse({"detail": "No.", **problem}, problem["status"])
+        refusal = JSONResponse({"detail": "No.", **problem}, problem["status"], media_type="application/problem+json")
         gateway.answer = lambda _: answers.pop() if answers else refusal
         with pytest.raises(CommitUnknown):
             remote.send("default", {})
@@ -213,3 +213,11 @@ def test_diagnostic_text_that_a_firewall_rejects_is_left_out(gateway):
         remote.note_worker("w", ["code"], pauses=[WorkerPause("code", "x" * 1_000, None)])
         assert [remote.task(task_id).state for task_id in task_ids] == ["done", "failed"]
         assert "firewall" in remote.task(task_ids[1]).reason
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_another_applications_error_in_json_is_an_outage(gateway, status):
+    with Queue.open(gateway.url) as remote:
+        gateway.answer = lambda _: JSONResponse({"detail": "No."}, status)
+        with pytest.raises(Unavailable):
+            remote.claim("w", ["code"])

@@ -24,12 +24,16 @@ from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4
 """The size limit of a body, as a multiple of the payload limit. Form encoding can triple a payload's size."""
-STORES_MAX: Final = 8
-"""How many deliveries may use the database at once. The other connections stay free for workers."""
+STORES_MAX: Final = 6
+"""How many deliveries with a key, and how many without one, may use the database at once.
+
+The other connections stay free for workers.
+"""
 TURN_SECONDS: Final = 120.0
 """How long a delivery waits for its turn before it is refused."""
 LESS: Final = "Use the webhook's --field option to keep only part of each body."
 TOO_NEW: Final = "The webhook %r needs a newer release, so a delivery was not stored. Upgrade this service."
+REFUSED: Final = "The webhook %r refused the delivery %.130r: %s"
 UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirming its signature: %s"
 
 
@@ -50,6 +54,7 @@ class WebhookApi:
         """A cache of webhooks by name, used to verify signatures while the database is unavailable."""
         self._unrecorded: dict[tuple[str, str], Refusal] = {}
         self._recording: asyncio.Task[None] | None = None
+        self._keyed_stores = asyncio.Semaphore(STORES_MAX)
         self._stores = asyncio.Semaphore(STORES_MAX)
         self._key_locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
@@ -86,6 +91,9 @@ class WebhookApi:
             if outage:
                 raise outage
             return await self._store(incoming, data)
+        except asyncio.CancelledError:
+            logger.warning(REFUSED, name, incoming.delivery_id, "The service was stopped, so it may not be stored.")
+            raise
         except (Problem, RecoveryError) as error:
             problem = problem_of(error)
             # Leave out the retry delay, which is out of date when the record is read.
@@ -137,7 +145,7 @@ class WebhookApi:
                 async with asyncio.timeout(TURN_SECONDS):
                     if key is not None:
                         await stack.enter_async_context(self._key_locks.setdefault((webhook.to, key), asyncio.Lock()))
-                    await stack.enter_async_context(self._stores)
+                    await stack.enter_async_context(self._stores if key is None else self._keyed_stores)
             except TimeoutError:
                 raise Busy("Too many deliveries are waiting for the database. Deliver this one again.") from None
             yield
@@ -146,7 +154,7 @@ class WebhookApi:
         """Record that a webhook request was refused. If the database is down, keep trying in the background."""
         if refusal.problem.status != 503 and await self._record(name, delivery_id, refusal):
             return
-        logger.warning("The webhook %r refused the delivery %.130r: %s", name, delivery_id, refusal.problem.detail)
+        logger.warning(REFUSED, name, delivery_id, refusal.problem.detail)
         if refusal.may_be_replay:
             if len(self._unrecorded) < REPLAYS_SHARE * REFUSALS_MAX:
                 self._unrecorded.setdefault((name, delivery_id), refusal)
