@@ -70,8 +70,10 @@ class TaskFilter:
     root: str | None = criterion(
         TEXT_KEY, "Chain", "--root ID", "Only this task (give its full id) and the tasks that followed from it."
     )
-    since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")
-    until: float | None = criterion(TIME, "Until", "--until TIME", "Only tasks received before this time.")
+    since: float | None = criterion(
+        TIME, "Received since", "--since TIME", "Only tasks received at this time or later."
+    )
+    until: float | None = criterion(TIME, "Received until", "--until TIME", "Only tasks received before this time.")
     ended_since: float | None = criterion(
         TIME, "Ended since", "--ended-since TIME", "Only tasks that ended at this time or later."
     )

@@ -8,7 +8,18 @@ from typing import Final
 
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Task
-from recovery.model.states import ASKED, BLOCKED, OPEN, PENDING, RUNNING, SUSPENDED
+from recovery.model.states import (
+    ASKED,
+    BLOCKED,
+    CANCELLED,
+    OPEN,
+    PENDING,
+    REPLACED_BY,
+    RUNNING,
+    SKIPPED_FOR,
+    SKIPPED_FOR_OPEN,
+    SUSPENDED,
+)
 from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
@@ -47,10 +58,16 @@ def lists_retried(wanted: TaskFilter) -> bool:
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
     """Yield the tasks that a bulk `retry` or `resolve` should act on: those that match and are not yet dealt with.
 
-    Child tasks are left out, because they are retried with their workflow.
+    Child tasks are left out, because they are retried with their workflow. So are those that `if_open` has dropped.
     """
     tasks = found(queue, wanted, after, newest=newest)
-    return (task for task in tasks if task.caller is None and task.resolved_at is None)
+    return (task for task in tasks if task.caller is None and task.resolved_at is None and not _is_dropped(task))
+
+
+def _is_dropped(task: Task) -> bool:
+    # Only the reason records this. Its wording is part of the contract.
+    has_reason = (task.reason or "").startswith((SKIPPED_FOR, SKIPPED_FOR_OPEN, REPLACED_BY))
+    return has_reason and task.state == CANCELLED and task.key is not None
 
 
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:

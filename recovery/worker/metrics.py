@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from errno import EADDRINUSE
 from functools import cache
@@ -130,14 +131,20 @@ def serve(
     registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
+    # Opening the queue waits out an outage, during which the health check must already work.
+    serving = ThreadPoolExecutor(1).submit(_serve_when_port_is_free, address, registry, pulses)
     with open_queue() as queue:
         if not queue.runtime.is_service:  # A token does not permit counting all tasks in the database.
             registry.register(_Collector(queue))
-        if not _serve_if_port_is_free(address, registry, pulses):
-            logger.warning("The metrics port %s is in use. This worker serves its metrics once it is free.", address)
-            while not _serve_if_port_is_free(address, registry, pulses):
-                time.sleep(PAUSE_SECONDS)
+        serving.result()
     return 0
+
+
+def _serve_when_port_is_free(address: str, registry: Any, pulses: Pulses | None) -> None:
+    if not _serve_if_port_is_free(address, registry, pulses):
+        logger.warning("The metrics port %s is in use. This worker serves its metrics once it is free.", address)
+        while not _serve_if_port_is_free(address, registry, pulses):
+            time.sleep(PAUSE_SECONDS)
 
 
 def check(address: str) -> None:

@@ -916,3 +916,19 @@ def test_a_bulk_cancellation_does_not_wake_a_workflow_by_cancelling_its_wait(que
     run_claimable(queue, lambda _, task: task.wait_for("paid", sender="shop"))
     assert run("recovery cancel --queue default --yes").count("cancelled") == 1
     assert queue.count_tasks(state="open") == 0
+
+
+def test_a_bulk_cancellation_of_pending_tasks_spares_one_that_has_started_since(queue, run, monkeypatch):
+    send(queue, 2)
+    monkeypatch.setattr("recovery.cli.commands.actions.confirm", lambda *_, **__: queue.claim("w"))
+    assert "has started" in run("recovery cancel --state pending")
+    assert sorted(task.state for task in queue.tasks()) == ["cancelled", "running"]
+
+
+@pytest.mark.parametrize("if_open", ["skip", "replace", "unique", "debounce"])
+def test_a_bulk_retry_leaves_out_what_if_open_has_dropped(queue, run, if_open):
+    for _ in range(3):
+        send(queue, 1, key="7", if_open=if_open, delay=5)
+    queue.cancel(send(queue, 1, key="8")[0].task_id)
+    run("recovery retry --state cancelled")
+    assert [task.key for task in queue.tasks() if task.retry_of] == ["8"]

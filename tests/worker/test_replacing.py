@@ -41,6 +41,11 @@ async def stopped():
 PLAIN = {"recovery:function": "plain"}
 
 
+def health_status(port):
+    with suppress(urllib3.exceptions.HTTPError):
+        return urllib3.request("GET", f"http://127.0.0.1:{port}/healthz", retries=False).status
+
+
 @pytest.fixture
 def queue(command):
     (command.folder / "shop.py").write_text(SHOP)
@@ -93,19 +98,15 @@ def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
 @pytest.mark.slow
 @on_sqlite
 def test_4_30_the_health_check_fails_while_the_worker_is_frozen(command, queue):
-    def status():
-        with suppress(urllib3.exceptions.HTTPError):
-            return urllib3.request("GET", f"http://127.0.0.1:{port}/healthz", retries=False).status
-
     command.start("work", "--app", "shop:app", "--metrics", port := free_port())
     process_id = queue.wait(queue.send("default", PLAIN).task_id, 60).result
-    wait_for(lambda: status() == 200)
+    wait_for(lambda: health_status(port) == 200)
     os.kill(process_id, signal.SIGSTOP)
     try:
-        wait_for(lambda: status() == 503)
+        wait_for(lambda: health_status(port) == 503)
     finally:
         os.kill(process_id, signal.SIGCONT)
-    wait_for(lambda: status() == 200)
+    wait_for(lambda: health_status(port) == 200)
 
 
 @pytest.mark.slow
@@ -135,3 +136,11 @@ def test_4_30_a_shared_process_pool_does_not_keep_a_process_from_ending(command,
     pool = "import concurrent.futures\npool = concurrent.futures.ProcessPoolExecutor(1)\n"
     (command.folder / "shop.py").write_text(pool + SHOP + "app.on_start(lambda: pool.submit(abs, 1).result())")
     assert command.run("work", "--app", "shop:app", "--drain").code == 0
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_30_a_worker_that_starts_during_an_outage_is_healthy(command, queue):
+    port = free_port()
+    command.start("work", "--app", "shop:app", "--metrics", port, "--url", f"postgresql://me@127.0.0.1:{free_port()}/x")
+    wait_for(lambda: health_status(port) == 200)

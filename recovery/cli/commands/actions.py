@@ -32,7 +32,7 @@ from recovery.cli.output.terminal import error_text, wrapped
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import quoted_label
-from recovery.model.states import CANCELLED, DEAD
+from recovery.model.states import CANCELLED, DEAD, OPEN, RUNNING
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
 from recovery.queue.selection import RETRY_BATCH, found, to_cancel, to_retry
@@ -131,6 +131,9 @@ def cancel(
 
     TASK is a task id, its first 8 or more characters, or a message id. To cancel all matching open tasks instead, use
     --queue or the other filters: recovery cancel --queue code
+
+    With --state pending, a task that starts meanwhile is spared, unless it starts just as it is being cancelled. To
+    rule that out, pause the queue first.
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
@@ -143,6 +146,10 @@ def cancel(
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
+            if wanted.state not in (None, OPEN, RUNNING) and (task := queue.task(open_id)) and task.state == RUNNING:
+                spared = f"running    {names[open_id]}  not cancelled, because it has started"
+                yield json.dumps({"task_id": open_id, "state": RUNNING}) if as_json else spared
+                return
             with started_calls.around_cancel(open_id):
                 was_open = queue.cancel(open_id, by, why, chain=chain)
             if not was_open and (task_id or not is_cancelled(queue, open_id)):
