@@ -206,6 +206,8 @@ class Replay:
         def run() -> None:
             try:
                 step.returned.append(function())
+            except StopIteration as error:  # An asyncio future cannot hold it, and would never complete.
+                raise RuntimeError("The function of once raised StopIteration.") from error
             finally:
                 self._attempt.has_thread = False
 

@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -221,7 +221,7 @@ class Steps(_BaseSteps):
             with replay.guarded():
                 step = Step(wanted(), failures, function=function)
             if not replay.take(step) and function is not None:
-                with replay.guarded(is_users_code=True), _warning_of_changes(function):
+                with replay.guarded(is_users_code=True), _ArgumentWatch(function):
                     step.returned.append(function())
                 with replay.guarded():
                     replay.result_of(replay.store(step))
@@ -359,7 +359,7 @@ class AsyncSteps(_BaseSteps):
                 await _result_of(future)
         if step.items or function is None:
             return step.items
-        with replay.guarded(is_users_code=True), _warning_of_changes(function):
+        with replay.guarded(is_users_code=True), _ArgumentWatch(function):
             if inspect.iscoroutinefunction(function):
                 step.returned.append(await function())
             else:
@@ -372,17 +372,19 @@ class AsyncSteps(_BaseSteps):
         return step.items
 
 
-@contextmanager
-def _warning_of_changes(function: Callable[[], Any]) -> Iterator[None]:
-    """Warn if the function of a `once` step changes its arguments, because a replay skips the function."""
-    call = partial(function)
-    before = argument_snapshot(call)
-    yield
-    with suppress(Exception):  # The function has run, so nothing may keep its value from being stored.
-        if argument_snapshot(call) != before:
-            warn_once(
-                f"once({function_name(call)}) changed an argument, which a replay will not do. Return the new value."
-            )
+class _ArgumentWatch:
+    """Warns if the function of a `once` step changes its arguments, because a replay skips the function."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        self._call = partial(function)
+
+    def __enter__(self) -> None:
+        self._before = argument_snapshot(self._call)
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        if kind is None and argument_snapshot(self._call) != self._before:
+            name = function_name(self._call)
+            warn_once(f"once({name}) changed an argument, which a replay will not do. Return the new value.")
 
 
 def _answer_of(items: list[StepItem], *, with_comment: bool) -> str | tuple[str, str | None]:

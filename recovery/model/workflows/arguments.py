@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
 from functools import partial
@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.canonical import canonical_json, content_hash
+from recovery.model.encoding.comparison import field_names
 from recovery.model.encoding.conversion import Conversion
 from recovery.model.functions import task_function_name
 from recovery.model.messages import Claim
@@ -174,10 +175,29 @@ def _encoded(value: object, conversion: Conversion) -> str | None:
     if type(value) is Claim:  # A claim's fence and lease differ in each run, so hash its stable key instead.
         value = value.idempotency_key
     try:
+        if _has_iterator(value):  # pydantic would consume it.
+            return None
         plain = conversion.plain(value, JSON_DEPTH_MAX, in_dataclass=True)
         return encoded_json(plain, "argument", 64 * JSON_BYTES_MAX)
-    except InvalidEnvelope:
+    except Exception:  # noqa: BLE001 - reading an attribute, such as a row's relationship, may raise anything
         return None
+
+
+def _has_iterator(value: object) -> bool:
+    """Return whether a value contains an iterator, such as an open file, at any depth."""
+    seen = set()
+    members = [value]
+    for member in members:  # The list grows during the loop.
+        if type(member) in (str, int, float) or id(member) in seen:
+            continue
+        seen.add(id(member))
+        if isinstance(member, Iterator):
+            return True
+        if isinstance(member, dict | list | tuple):
+            members += member.values() if isinstance(member, dict) else member
+        elif names := field_names(member):
+            members += map(getattr(member, "__dict__", {}).get, names)  # `getattr` could load a relationship.
+    return False
 
 
 def _implicit_inputs(function: Callable[..., Any]) -> list[object]:

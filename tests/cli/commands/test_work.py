@@ -219,7 +219,7 @@ def test_metrics(command):
         with contextlib.suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
             return answer.read().decode()
 
-    wait_for(metrics)
+    wait_for(lambda: "recovery_workers 1.0" in (metrics() or ""))
     text = metrics()
     assert 'recovery_tasks{queue="default",state="waiting"} 1.0' in text
     assert "recovery_workers 1.0" in text

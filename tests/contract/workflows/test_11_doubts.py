@@ -8,9 +8,12 @@ import random
 import sqlite3
 import threading
 import uuid
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
+import pydantic
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
@@ -602,3 +605,42 @@ def test_11_7_a_workflow_can_read_the_time_twice_and_sleep_until_a_past_time(que
 
     assert run_request(queue, remind, queue.send("default", {}).task_id).state == "done"
     assert not queue.overview().attention
+
+
+class Mailing(pydantic.BaseModel):
+    to: Iterable[str]
+
+
+@dataclass
+class Detached:
+    orders: list = field(init=False)
+
+    def __getattr__(self, name):
+        raise sa.orm.exc.DetachedInstanceError if name == "orders" else AttributeError
+
+
+def test_11_6_comparing_an_argument_neither_consumes_it_nor_fails(queue):
+    def request(_payload, task):
+        return task.once(lambda mailings, _: list(mailings[0].to), [Mailing(to=["ada"])], Detached())
+
+    assert run_request(queue, request, queue.send("default", {}).task_id).result == ["ada"]
+
+
+@dataclass(frozen=True)
+class DeclinedError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("firm", ["main thread", "coroutines"], indirect=True)
+@pytest.mark.parametrize("error", [DeclinedError, StopIteration])
+def test_11_6_an_unusual_error_in_once_fails_the_attempt(firm, queue, error):
+    def fail():
+        raise error
+
+    @firm.handler
+    async def request(_payload, task):
+        await firm.step(task.once(fail))
+
+    task_id = queue.send("request", {}, max_attempts=1).task_id
+    firm.run()
+    assert error.__name__ in queue.task(task_id).reason
