@@ -13,6 +13,7 @@ import pytest
 
 from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
+from recovery.agents.programs.runs import runs_folder
 from recovery.worker import Worker
 from tests.plugins.agents import git
 from tests.plugins.commands import on_sqlite, wait_for
@@ -727,8 +728,11 @@ def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
 
 @on_sqlite
 @pytest.mark.slow
-def test_15_18_a_failure_names_the_branch_that_has_the_work(shop):
-    assert "on the branch feature, in" in shop.task("git switch -qc feature; touch cart", check="false").last_error
+def test_15_18_the_worker_commits_only_to_the_tasks_branch_and_a_failure_names_it(shop):
+    git(shop.folder, "branch", "release")
+    assert "on the branch recovery/" in shop.task("git switch -q release; touch cart", check="false").last_error
+    git(shop.folder, "switch", "-q", "release")
+    assert not (shop.folder / "cart").exists()
 
 
 @on_sqlite
@@ -785,3 +789,21 @@ def test_an_agent_has_its_own_pwd_and_no_background_tasks_and_is_told_not_to_sta
     variables = set(shop.read("environment").split("\0"))
     assert {f"PWD={shop.read('place')}", "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS=1"} <= variables
     assert "git stash" in shop.read("prompt")
+
+
+@on_sqlite
+def test_old_runs_are_deleted_without_holding_up_a_task(shop, monkeypatch):
+    old = runs_folder() / "old"
+    old.mkdir(parents=True)
+    os.utime(old, (1, 1))
+    may_delete = threading.Event()
+    remove = shutil.rmtree
+
+    def remove_slowly(folder, **options):
+        assert folder != old or may_delete.wait(20)
+        remove(folder, **options)
+
+    monkeypatch.setattr(shutil, "rmtree", remove_slowly)
+    assert shop.task("").state == "done"
+    may_delete.set()
+    wait_for(lambda: not old.exists())

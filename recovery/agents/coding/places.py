@@ -271,6 +271,7 @@ class Worktree:
         """
         # A git process that was killed may have left its lock file behind.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
+        self._leave_other_branch()
         self._remove_empty_clones()
         self._forget_former_clones()
         self._update_stale_submodules(first_commit, keeps_rollbacks=True)
@@ -280,14 +281,21 @@ class Worktree:
         if initialized := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
             git(self.folder, "update-index", "--", *initialized)
         comparison = ("diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--")
-        if not git_succeeds(self.folder, *comparison) or git_succeeds(
-            self.folder, "rev-parse", "--verify", "MERGE_HEAD"
-        ):
+        is_merging = git_succeeds(self.folder, "rev-parse", "--verify", "MERGE_HEAD")
+        if is_merging or not git_succeeds(self.folder, *comparison):
             options = ("--quiet", "--no-verify", "--allow-empty", "--cleanup=whitespace")
             git(self.folder, "commit", *options, "--message", message)
         commit = self.head()
         options = ("-r", "-z", "--name-only", "--ignore-submodules=none")
         return Changes(first_commit, commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
+
+    def _leave_other_branch(self) -> None:
+        """If the agent has switched to another branch, which may be the user's, bring its work to the task's branch."""
+        if self.current_branch() in ("", self.branch) or not git_succeeds(self.folder, "rev-parse", "--verify", "HEAD"):
+            return
+        git(self.folder, "update-ref", "--no-deref", "HEAD", self.head())
+        if self._move_branch_to(self.head()):
+            git(self.folder, "symbolic-ref", "HEAD", f"refs/heads/{self.branch}")
 
     def files_with_own_path(self, changes: Changes) -> list[str]:
         """Return the changed files that mention this worktree's absolute path, and so may break once it is deleted."""
