@@ -1,14 +1,18 @@
 """Senders and workers want the same key (section 12)."""
 
 import time
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import pairwise
 
 import pytest
 
 from recovery import Message
 from recovery.handlers import Finish
 from recovery.worker import Worker
+from recovery.worker.execution.completer import LOCKED_SECONDS
+from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, envelope
 from tests.races.conftest import PATIENCE_SECONDS
@@ -274,3 +278,34 @@ def test_4_4_the_sweep_leaves_a_holder_with_an_expired_lease_to_its_worker(queue
     other.runtime.sweep()
     queue.finish(queue.resume(claim), 1)
     assert states(queue) == ["done"]
+
+
+@only_postgresql
+def test_12_7_locked_results_leave_time_for_renewals_while_more_of_them_arrive(queue, open_queue, engine, monkeypatch):
+    """Each try locks the task's row, and a renewal skips locked rows."""
+    for key in "abcdefghijkl":
+        send(queue, key, key)
+    free = send(queue, "free", None)
+    worker = Worker(open_queue(principal="agent-a", busy_seconds=600), lambda payload: 1, slots=2)
+    exchange = worker.queue.runtime.exchange
+    tries = defaultdict(list)
+
+    def record(request):
+        began_at = time.monotonic()
+        answer = exchange(request)
+        for update in request.updates:
+            if update.action == "finish" and not request.waits_for_keys:
+                tries[update.claim.task_id].append((began_at, time.monotonic()))
+        return answer
+
+    monkeypatch.setattr(worker.queue.runtime, "exchange", record)
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as connection:
+            for key in "abcdefghijkl":
+                send(queue.on(connection), f"second of {key}", key)
+            draining = pool.submit(worker.run, drain=True)
+            queue.wait(free, PATIENCE_SECONDS)
+            wait_for(lambda: max(map(len, list(tries.values()))) > 2)
+        draining.result(PATIENCE_SECONDS)
+    pauses = [later[0] - earlier[1] for times in tries.values() for earlier, later in pairwise(times[1:])]
+    assert min(pauses) >= LOCKED_SECONDS
