@@ -21,7 +21,7 @@ from recovery.model.durations import RANDOM
 from recovery.model.messages import Claim
 from recovery.queue.waking import CANCELLATIONS
 from recovery.remote.connections import Connections, tunnel_status
-from recovery.remote.protocol import PROTOCOL
+from recovery.remote.protocol import PROTOCOL, RejectedContentError
 from recovery.storage.backends import BUSY_SECONDS
 from recovery.storage.log import warn_once
 from recovery.storage.settings import service_token, service_token_file
@@ -35,7 +35,6 @@ REPEAT: Final = "The service's response was lost. Repeat the call with the same 
 HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
 """The HTTP statuses with which the service deliberately refuses a request."""
-REJECTED_TEXT: Final = "the reason is missing, because a proxy's firewall rejected the worker's report"
 FILE_OPTION: Final = "token_file"
 TOKEN_BYTES_MAX: Final = 1_024
 
@@ -47,10 +46,6 @@ class Refused(Exception):
         super().__init__()
         self.status = status
         self.problem = problem
-
-
-class RejectedContentError(errors.InvalidEnvelope):
-    """A proxy's firewall rejected the body of a request."""
 
 
 class Client:

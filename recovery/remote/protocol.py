@@ -14,6 +14,7 @@ from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import quote
 
+from recovery.errors import InvalidEnvelope
 from recovery.model.messages import Task
 
 T = TypeVar("T")
@@ -79,3 +80,10 @@ def _decode(hint: Any, value: Any) -> Any:
     if isinstance(hint, type) and issubclass(hint, Enum):  # A newer service can have more members.
         return next((member for member in hint if member.value == value), value)
     return from_json(hint, value) if isinstance(hint, type) and is_dataclass(hint) else value
+
+
+REJECTED_TEXT: Final = "the reason is missing, because a proxy's firewall rejected the worker's report"
+
+
+class RejectedContentError(InvalidEnvelope):
+    """A proxy's firewall rejected the body of a request."""

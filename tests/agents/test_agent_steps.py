@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from recovery import Misconfigured, Queue
-from recovery.agents.coding.agent import AgentHandler
+from recovery.agents.coding.agent import NO_STASH, AgentHandler
 from recovery.testing import run_claimable
 from tests.plugins.agents import CLAUDE, TOOLS, git
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
@@ -115,7 +115,7 @@ def test_an_agent_continues_in_its_conversation_and_on_its_branch(queue, turn, h
     turn(repository=shop)
     second = queue.continue_task(first, {"prompt": "Also the footer."}).task_id
     *resumed, prompt = turn("touch footer", repository=shop)
-    assert (resumed, prompt.split("\n\n")[1:]) == (["--resume", session], ["Also the footer."])
+    assert (resumed, prompt.split("\n\n")[1:]) == (["--resume", session], [NO_STASH, "Also the footer."])
     branch = queue.task(first).result["branch"]
     git(shop, "branch", "review", branch)
     shutil.rmtree(home / "sessions")
