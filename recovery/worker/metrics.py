@@ -131,7 +131,7 @@ def serve(
     registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
-    # Opening the queue waits out an outage, during which the health check must already work.
+    # Start the server first: `open_queue` blocks during a database outage, and `/healthz` must still respond.
     serving = ThreadPoolExecutor(1).submit(_serve_when_port_is_free, address, registry, pulses)
     with open_queue() as queue:
         if not queue.runtime.is_service:  # A token does not permit counting all tasks in the database.

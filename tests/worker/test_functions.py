@@ -424,10 +424,10 @@ def test_5_7_the_reason_says_that_sqlite_was_locked(queue, app, engine):
 def test_17_4_a_task_of_an_unknown_function_uses_no_start(open_queue):
     queue = open_queue(principal="shop")
     app = App()
-    known = app.task(lambda: None, name="known")
+    mail = app.task(lambda: None, name="mail")
     queue.limit("default", rate="1/hour")
     queue.send("default", {"recovery:function": "newer"})
     run_claimable(queue, app)
-    task_id = queue.send(known.message()).task_id
+    task_id = queue.send(mail.message()).task_id
     run_claimable(queue, app)
     assert queue.task(task_id).state == "done"

@@ -293,8 +293,9 @@ class Worktree:
         """If the agent has switched to another branch, which may be the user's, bring its work to the task's branch."""
         if self.current_branch() in ("", self.branch) or not git_succeeds(self.folder, "rev-parse", "--verify", "HEAD"):
             return
-        git(self.folder, "update-ref", "--no-deref", "HEAD", self.head())
-        if self._move_branch_to(self.head()):
+        commit = self.head()
+        git(self.folder, "update-ref", "--no-deref", "HEAD", commit)
+        if self._move_branch_to(commit):
             git(self.folder, "symbolic-ref", "HEAD", f"refs/heads/{self.branch}")
 
     def files_with_own_path(self, changes: Changes) -> list[str]:

@@ -114,13 +114,13 @@ def tools_of_codex(server: Server) -> Sequence[str]:
 
 CLAUDE_EVENTS: Final = ("--output-format", "stream-json", "--verbose")
 # Work in a worktree of Claude's own would be neither committed nor checked.
-CLAUDE_STAYS: Final = "--disallowedTools=EnterWorktree"
+NO_WORKTREE_TOOL: Final = "--disallowedTools=EnterWorktree"
 OUTSIDE_MENTION: Final = re.compile(r'(?<![!-~])@(?=(?:"\s*)?[~/]|(?:"[^"]*|\S{0,4096})\.\./)')
 """An `@` that begins a word, followed by a path that may lead outside the working directory."""
 PROFILES: Final[Mapping[str, Profile]] = {
     "claude": Profile(
-        start=("claude", "-p", *CLAUDE_EVENTS, "--session-id", "{session}", CLAUDE_STAYS, "{arguments}"),
-        resume=("claude", "-p", *CLAUDE_EVENTS, "--resume", "{session}", CLAUDE_STAYS, "{arguments}"),
+        start=("claude", "-p", *CLAUDE_EVENTS, "--session-id", "{session}", NO_WORKTREE_TOOL, "{arguments}"),
+        resume=("claude", "-p", *CLAUDE_EVENTS, "--resume", "{session}", NO_WORKTREE_TOOL, "{arguments}"),
         chooses_session=False,
         read=read_claude,
         no_session=("No conversation found",),

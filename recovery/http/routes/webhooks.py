@@ -17,7 +17,7 @@ from recovery.http.problems import JsonResponse, Problem, problem_of, with_probl
 from recovery.http.requests import read_ahead
 from recovery.http.routes.webhook_kinds import KINDS, Incoming
 from recovery.http.service import Service
-from recovery.model.access.webhooks import NAME, PATH_PREFIX, Event, Webhook, task_options
+from recovery.model.access.webhooks import NAME, PATH_PREFIX, Event, Webhook, task_key
 from recovery.model.validation import JSON_DEPTH_MAX
 from recovery.repositories.access.webhooks import REFUSALS_MAX, REPLAYS_SHARE
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
@@ -139,7 +139,7 @@ class WebhookApi:
         """Wait until a delivery may use the database. Those with one key take turns, because the key may be locked."""
         key = None
         with suppress(InvalidEnvelope):  # Storing the delivery reports this.
-            key = task_options(webhook, event)["key"]
+            key = task_key(webhook, event)
         async with AsyncExitStack() as stack:
             try:
                 async with asyncio.timeout(TURN_SECONDS):

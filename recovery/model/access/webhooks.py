@@ -142,8 +142,13 @@ def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
 
     Raises InvalidEnvelope if no valid key can be built from the received JSON body.
     """
-    key = None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
+    key = task_key(webhook, event)
     return limits_of(webhook) | {"title": title_of(webhook.title, event.body), "key": key}
+
+
+def task_key(webhook: Webhook, event: Event) -> str | None:
+    """Return the key of a delivery's task, or None if the webhook sets no key. Raises InvalidEnvelope."""
+    return None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
 
 
 def _checked_dotted_names(names: Sequence[str], option: str) -> tuple[str, ...]:

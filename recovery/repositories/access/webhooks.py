@@ -20,6 +20,7 @@ from recovery.model.access.webhooks import (
     default_secret,
     limits_of,
     payload_of,
+    task_key,
     task_options,
 )
 from recovery.model.encoding.canonical import content_hash, task_id
@@ -137,9 +138,8 @@ class WebhookRepository(Repository):
 
     def _lock_key(self, webhook: Webhook, event: Event) -> None:
         """Lock the key of a delivery's task. Waiting for it with the webhook locked would block all deliveries."""
-        if webhook.key is not None:
-            with suppress(InvalidEnvelope):  # A body without a key is refused later, unless it is a duplicate.
-                key = text_key_of(webhook.key, event.body, "key")
+        with suppress(InvalidEnvelope):  # A body without a key is refused later, unless it is a duplicate.
+            if (key := task_key(webhook, event)) is not None:
                 keys = KeyRepository(self.unit)
                 keys.forget_free(keys.lock([f"{webhook.to}{SEPARATOR}{key}"]))
 
