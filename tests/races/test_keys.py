@@ -7,6 +7,7 @@ from functools import partial
 from itertools import pairwise
 
 import pytest
+import sqlalchemy as sa
 
 from recovery import Message
 from recovery.handlers import Finish
@@ -309,3 +310,19 @@ def test_12_7_locked_results_leave_time_for_renewals_while_more_of_them_arrive(q
         draining.result(PATIENCE_SECONDS)
     pauses = [later[0] - earlier[1] for times in tries.values() for earlier, later in pairwise(times[1:])]
     assert min(pauses) >= LOCKED_SECONDS
+
+
+@only_postgresql
+def test_12_7_many_locked_keys_cost_one_wait(queue, engine, clock):
+    """A claim passes over the expired holders whose keys a batch has locked, and ends the other one."""
+    keys = [f"tenant-{number}" for number in range(40)]
+    for key in (*keys, "unlocked"):
+        send(queue, key, key, deadline=1001)
+    successor = send(queue, "successor", "unlocked")
+    clock.advance(1)
+    timeouts = []
+    sa.event.listen(queue.engine, "rollback_savepoint", lambda *_: timeouts.append(None))
+    with engine.begin() as connection:
+        queue.on(connection).receive_all([envelope(f"second of {key}", key=key) for key in keys], AUTH)
+        assert queue.claim("w").task_id == successor
+    assert len(timeouts) == 1
