@@ -217,7 +217,7 @@ def _chain(tables: Tables) -> sa.Select[Any]:
     inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)
     rows = rows.join_from(inbox, tasks, inbox.c.number == tasks.c.number)
-    return rows.where(inbox.c.root == sa.bindparam("root", type_=sa.BigInteger)).order_by(inbox.c.number)
+    return rows.where(inbox.c.root == sa.bindparam("root", type_=sa.BigInteger)).order_by(inbox.c.number + 0)
 
 
 @cache

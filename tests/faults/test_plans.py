@@ -101,6 +101,40 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
     assert not found
 
 
+@pytest.mark.slow
+@only_postgresql
+def test_9_20_a_batch_arrives_in_a_table_that_was_analysed_without_open_tasks(engine, database_url, clock):
+    """Every partial index then looks empty. The one on deadlines looks cheapest, because they rise with the rows."""
+    fill(engine)
+    run_script(
+        database_url,
+        "DELETE FROM outbox;"
+        "UPDATE tasks SET state = 'done', ended_at = 1, lease_until = NULL, deadline = number; ANALYZE;",
+    )
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    queue.limit("default", running=20)
+    queue.receive_all([envelope(str(number)) for number in range(2000)], AUTH)
+    with rows_read(engine) as found:
+        queue.finish(queue.claim("w"), 1)
+        queue.finish(queue.claim("w", ["default", "other"]), 1)
+    assert not found
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_9_20_purging_a_request_reads_only_its_tasks(engine, database_url, clock):
+    queue = Queue(engine, **SETTINGS, clock=clock, principal="firm")
+    queue.send("default", {"is_first": True}, reply_to=None)
+    run_claimable(queue, lambda payload, task: task.call("default", {}) if payload else None)
+    fill(engine)
+    run_script(database_url, "DELETE FROM outbox WHERE number > 2; DELETE FROM tasks WHERE number > 2;")
+    clock.advance(100 * 86400)
+    with rows_read(engine) as found:
+        queue.purge()
+    assert not queue.tasks()
+    assert not found
+
+
 @pytest.mark.parametrize("analysed", ["when empty", "when full"])
 def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, analysed):
     """Neither its blocked tasks nor those that have ended, even if the whole table has one key."""
