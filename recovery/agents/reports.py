@@ -30,6 +30,8 @@ Such an error always counts against the task, regardless of its message.
 """
 STOP_REASONS: Final = ("end_turn", "max_tokens", "max_turn_requests", "refusal", "cancelled")
 """The known reasons for a turn to end, in the Agent Client Protocol and in Grok's events."""
+CLAUDE_COMPLETE_ENDINGS: Final = ("", "completed", "stop_hook_prevented")
+"""The values of `terminal_reason` with which Claude Code has given its final answer. A `Stop` hook runs after that."""
 GROK_NO_SESSION: Final = ("Not signed in", "Couldn't start session", "Couldn't initialize", "Couldn't create session")
 CODEX_ERRORS: Final = {
     "usage_limit_reached": (
@@ -108,7 +110,7 @@ def read_claude(log: Sequence[Event]) -> Report:
     start = next((event for event in _of_type(log, "system") if event.get("subtype") == "init"), {})
     servers = [(server.get("name"), server.get("status")) for server in map(_object, _list(start.get("mcp_servers")))]
     denials = [denial for event in _of_type(log, "result") for denial in _list(event.get("permission_denials"))]
-    return Report(
+    report = Report(
         _text(end.get("result")) if is_done else None,
         _session(log, "session_id"),
         tokens(end.get("usage")),
@@ -126,6 +128,12 @@ def read_claude(log: Sequence[Event]) -> Report:
         has_ending=bool(end),
         unknown_ending=unknown,
     )
+    # Claude Code also reports success if a hook has blocked its prompt, or stopped it halfway.
+    ending = _text(_object(end.get("prompt_ending")).get("kind") or end.get("terminal_reason"))
+    if is_done and ending not in CLAUDE_COMPLETE_ENDINGS:
+        error = f"Its turn ended early, with {ending[:40]!r}. Check its hooks, and that a worktree has their scripts."
+        return replace(report, answer=None, error=error, error_code=TASK_REFUSED)
+    return report
 
 
 def _cost_of_results(results: Sequence[Event]) -> float | None:

@@ -103,6 +103,7 @@ def run_request(
     answers: Mapping[str, str] | Callable[[Task], str | None] | None = None,
     stubs: Mapping[str, Handler] | None = None,
     events: Mapping[str, Payload] | None = None,
+    schedules: bool = True,
 ) -> Task:
     """Run a task and its child tasks in a test, and return the task.
 
@@ -113,6 +114,7 @@ def run_request(
     - `stubs` maps queues to handlers. For this run only, they are added to the App's handlers or replace them.
     - `events` maps event names to payloads. Each event is emitted when a task waits for it, from the sender that the
       task expects.
+    - `schedules=False` fires no schedules.
 
     A `ManualClock` is advanced past sleeps, delays, backoffs and rate limits. If you pass `events`, even an empty dict,
     a task that waits for an unlisted event times out.
@@ -120,6 +122,7 @@ def run_request(
     if queue.task(task_id) is None:
         raise NotFound(task_id)
     worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
+    worker.chores.fires_schedules = schedules
     worker.execution_state.task_id = task_id
     worker.execution_state.events = events
     worker.execution_state.answer_to = (

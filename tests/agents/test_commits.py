@@ -717,6 +717,33 @@ def test_15_21_the_agent_has_to_finish_a_rebase_or_resolve_a_conflict(shop, oper
 
 @on_sqlite
 @pytest.mark.slow
+def test_15_21_the_agent_has_to_end_a_bisection(shop):
+    task = shop.task("git bisect start; touch cart")
+    assert "bisect is unfinished" in task.last_error
+    shop.work("git bisect reset")
+    assert shop.queue.task(task.task_id).result["changed_files"] == ["cart"]
+
+
+@on_sqlite
+def test_15_23_the_worker_warns_of_settings_and_folders_that_a_worktree_ignores(shop, caplog):
+    def warnings(folder):
+        caplog.clear()
+        AgentHandler(shop.queue, "claude", repository=str(folder))
+        return caplog.text
+
+    settings = shop.folder / ".claude/settings.json"
+    settings.parent.mkdir()
+    settings.write_text("{}")
+    assert "settings.json is not committed" in warnings(shop.folder)
+    shop.commit(shop.folder)
+    assert not warnings(shop.folder)
+    assert "at the top of the repository" in warnings(settings.parent)
+    settings.write_text('{"permissions": {}}')
+    assert "settings.json is not committed" in warnings(shop.folder)
+
+
+@on_sqlite
+@pytest.mark.slow
 def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
     first = shop.task("touch cart local.env")
     kept = Path(first.result["kept_worktree"])

@@ -100,6 +100,24 @@ def test_15_9_grok_has_the_stop_reasons_of_acp(queue, printing, events, state, w
 
 
 @pytest.mark.parametrize(
+    ("ending", "state", "words"),
+    [
+        ({"terminal_reason": "hook_stopped"}, "pending", "'hook_stopped'"),
+        ({"prompt_ending": {"kind": "blocked_by_hook"}}, "pending", "'blocked_by_hook'"),
+        ({"terminal_reason": "stop_hook_prevented"}, "done", ""),
+        ({"terminal_reason": "completed"}, "done", ""),
+    ],
+)
+def test_15_9_a_turn_of_claude_that_ends_early_has_no_answer(queue, printing, ending, state, words):
+    """The event of a blocked prompt quotes that prompt, which must neither be stored nor pause the queue."""
+    event = {"type": "result", "subtype": "success", "result": "Explain the usage limit.", **ending}
+    task = work(queue, printing("claude", event))
+    assert (task.state, task.attempts) == (state, 1)
+    assert words in str(task.last_error)
+    assert "usage limit" not in str(task.last_error)
+
+
+@pytest.mark.parametrize(
     ("name", "last", "code", "words"),
     [
         ("grok", end("finished"), 0, "('finished')"),

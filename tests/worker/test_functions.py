@@ -407,6 +407,18 @@ def test_a_test_can_leave_out_the_schedules(queue, app, clock):
     assert (len(run_claimable(queue, app, schedules=False)), len(run_claimable(queue, app))) == (0, 1)
 
 
+def test_a_request_can_run_without_the_schedules(queue, app):
+    @app.task(cron="* * * * *")
+    def poll(): ...
+
+    @app.task(steps=True)
+    def nap(task):
+        task.sleep(120)
+
+    assert run_request(queue, app, queue.send(nap.message()).task_id, schedules=False).state == "done"
+    assert not queue.tasks(function="poll")
+
+
 @only_sqlite
 def test_5_7_the_reason_says_that_sqlite_was_locked(queue, app, engine):
     @app.task(max_attempts=1)

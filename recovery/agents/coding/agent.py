@@ -31,6 +31,7 @@ from recovery.agents.coding.places import (
     locked,
     reserved,
     subject_of,
+    warn_of_ignored_setup,
 )
 from recovery.agents.coding.profiles import PROFILES, Profile, Report, events
 from recovery.agents.coding.steps import AgentSteps
@@ -132,7 +133,10 @@ class AgentHandler:
         self._has_tools = bool(sends_to or asks)
         if self._has_tools:
             self._check_tools("To send tasks" if sends_to else "To ask people")
-        self._repository = None if repository is None else checked_repository(repository)
+        self._repository: Path | None = None
+        if repository is not None:
+            self._repository = checked_repository(repository)
+            warn_of_ignored_setup(self._repository, repository)
 
     def _check_tools(self, purpose: str) -> None:
         principal = self._queue.settings.principal

@@ -74,8 +74,8 @@ def submodules(top: Path) -> dict[str, str]:
 def unfinished_operation(folder: Path) -> str | None:
     """Describe a rebase or conflict that has to be finished before a worktree can be committed, or return None."""
     git_folder = Path(git(folder, "rev-parse", "--absolute-git-dir"))
-    if any((git_folder / name).exists() for name in ("rebase-merge", "rebase-apply", "sequencer")):
-        return "a rebase, cherry-pick or revert is unfinished"
+    if any((git_folder / name).exists() for name in ("rebase-merge", "rebase-apply", "sequencer", "BISECT_LOG")):
+        return "a rebase, cherry-pick, revert or bisect is unfinished"
     # An agent that may not run git resolves a conflict by editing the file, which leaves it unmerged.
     for record in git_records(folder, "ls-files", "--unmerged", "-z"):
         file = folder / record.partition("\t")[2]

@@ -31,6 +31,8 @@ from recovery.storage.disk import remove_folder, sync_file_systems, write_synced
 from recovery.storage.settings import data_folder, make_data_folder
 from recovery.worker.loop import logger
 
+AGENT_SETTINGS: Final = (".claude/settings.json", ".codex/config.toml")
+"""The settings that agents read from their worktree. Claude Code finds `settings.local.json` in the main checkout."""
 NAME: Final = re.compile(r"[0-9a-f]{12}(-[0-9]{1,9})?")
 SUBJECT_CHARACTERS_MAX: Final = 72
 BRANCH_WORDS_BYTES_MAX: Final = 40
@@ -488,3 +490,21 @@ def checked_repository(path: str) -> Path:
                 f"you trust the repository, run: git config --global --add safe.directory {shlex.quote(owned[1])}"
             ) from error
         raise Misconfigured(f"{path} is no git repository with a commit. Git says: {reason}") from error
+
+
+def warn_of_ignored_setup(repository: Path, named_folder: str) -> None:
+    """Warn if an agent in a worktree would have other settings than one that the user starts in `named_folder`."""
+    if not repository.samefile(named_folder):
+        logger.warning(
+            "Warning: The agent and the check run at the top of the repository, so the agent's settings in %s do not "
+            "apply. To check that folder, begin the check with `cd`.",
+            git(Path(named_folder), "rev-parse", "--show-prefix"),
+        )
+    status = ("--no-optional-locks", "status", "--porcelain", "--ignored", "--untracked-files=all", "--")
+    for name in AGENT_SETTINGS:
+        if (repository / name).exists() and git(repository, *status, name):
+            logger.warning(
+                "Warning: The current %s is not committed, so its permissions and sandbox do not apply in a worktree. "
+                "Commit it, or pass the settings after `--`.",
+                name,
+            )

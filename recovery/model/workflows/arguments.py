@@ -105,7 +105,10 @@ class CallTarget:
     """
 
     code: object
-    objects: Sequence[object]
+    arguments: Sequence[object]
+    implicit_inputs: Sequence[object]
+    is_owner_hashed: bool
+    """Whether the function is a method of a SQLAlchemy row or a task function, which `hash_arguments` includes."""
 
     @classmethod
     def of(cls, call: partial[Any]) -> CallTarget:
@@ -116,11 +119,19 @@ class CallTarget:
         arguments = [
             value if isinstance(value, tzinfo) else object() for value in (*call.args, *call.keywords.values())
         ]
-        return cls(id(code) if code else None, [*arguments, *_implicit_inputs(call.func)])
+        owner = getattr(call.func, "__self__", None)
+        is_owner_hashed = _identity_of(owner) is not None or task_function_name(owner) is not None
+        return cls(id(code) if code else None, arguments, _implicit_inputs(call.func), is_owner_hashed)
 
-    def may_differ_from(self, other: CallTarget) -> bool:
-        """Return whether two calls of one function may use different objects, as `a.save()` and `b.save()` do."""
-        return list(map(id, self.objects)) != list(map(id, other.objects))
+    def may_differ_from(self, other: CallTarget, shared_hash: str) -> bool:
+        """Return whether two calls with the same hash may use different objects, as `a.save()` and `b.save()` do."""
+        return self._ids_outside(shared_hash) != other._ids_outside(shared_hash)
+
+    def _ids_outside(self, hashed: str) -> list[int]:
+        """Return the ids of the objects that a hash of the arguments may not cover."""
+        if not is_complete(hashed):
+            return [*map(id, self.arguments), *map(id, self.implicit_inputs)]
+        return [] if self.is_owner_hashed else list(map(id, self.implicit_inputs))
 
 
 def as_json(value: object, field: str) -> Any:

@@ -98,8 +98,8 @@ class StoredSteps:
 
         An entry is removed when this run takes the cleanup again.
         """
-        self._incomparable: dict[tuple[object, ...], tuple[int, CallTarget]] = {}
-        """The number and subject of the first unnamed `once` step replayed for each function and incomplete hash."""
+        self._replayed_calls: dict[tuple[object, ...], tuple[int, CallTarget]] = {}
+        """The number and subject of the first unnamed `once` step replayed for each function and hash."""
         self.next_number = max([FIRST_STEP - 1, *self._ahead]) + 1
         self.notes: list[StepNote] = []
 
@@ -139,11 +139,12 @@ class StoredSteps:
         function = (wanted.targets[0], subject.code)
         arguments = wanted.arguments or ""
         for hashed in hashes_in(arguments):
-            number, earlier = self._incomparable.get((*function, hashed), (0, subject))
-            if subject.may_differ_from(earlier):
+            number, earlier = self._replayed_calls.get((*function, hashed), (0, subject))
+            if subject.may_differ_from(earlier, hashed):
                 self.notes.append(StepNote(number, Note.NOT_COMPARABLE))
-        if items and not is_complete(hashed := comparable(items[0].arguments, arguments)[1]):
-            self._incomparable.setdefault((*function, hashed), (items[0].step, subject))
+        if items:
+            _, hashed = comparable(items[0].arguments, arguments)
+            self._replayed_calls.setdefault((*function, hashed), (items[0].step, subject))
 
     def take(self, number: int) -> Items:
         """Mark a stored step as replayed, and return its records."""

@@ -216,6 +216,9 @@ class Customer(Base):
     __tablename__ = "customers"
     name: Mapped[str] = mapped_column(primary_key=True)
 
+    def charge(self, cents):
+        return cents
+
 
 def customer(name):
     row = Customer(name=name)
@@ -238,8 +241,22 @@ def mail(*_):
         (lambda task, name: task.once(mail, object(), name), False, None),
         (lambda task, name: task.named(name).once(mail, object()), True, None),
         (lambda task, name: task.once(random.random), False, None),
+        (lambda task, name: task.once(name.center, 9), False, "do not distinguish it from another step"),
+        (lambda task, name: task.once(random.randint, 1, 6), False, None),
+        (lambda task, name: task.once(customer("ann").charge, 9), False, None),
     ],
-    ids=["rows", "other rows", "objects", "closures", "also JSON", "names", "one method"],
+    ids=[
+        "rows",
+        "other rows",
+        "objects",
+        "closures",
+        "also JSON",
+        "names",
+        "one method",
+        "owners",
+        "one owner",
+        "one row",
+    ],
 )
 def test_11_25_steps_that_may_be_mixed_up_need_attention(queue, take, is_reversed, remark):
     names = ["ann", "bob"]
