@@ -86,3 +86,15 @@ def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
             seen.add(task.task_id)
     # Children come last, because cancelling one before its workflow would wake the workflow.
     yield from (task for task in children.values() if task.caller not in seen)
+
+
+def spares_started(wanted: TaskFilter) -> bool:
+    """Return whether a bulk cancellation is only for waiting tasks, and so must spare those that start meanwhile."""
+    return wanted.state not in (None, OPEN, RUNNING)
+
+
+def spared_task(queue: Queue, wanted: TaskFilter, task_id: str, listed_fence: int) -> Task | None:
+    """Return an open task if a bulk cancellation must spare it, because it was claimed after it had been listed."""
+    # The state would not tell, because a workflow is pending again while it sleeps.
+    task = queue.task(task_id) if spares_started(wanted) else None
+    return task if task is not None and task.ended_at is None and task.fence != listed_fence else None

@@ -925,6 +925,16 @@ def test_a_bulk_cancellation_of_pending_tasks_spares_one_that_has_started_since(
     assert sorted(task.state for task in queue.tasks()) == ["cancelled", "running"]
 
 
+def test_a_bulk_cancellation_of_pending_tasks_spares_a_workflow_that_sleeps_by_now(queue, run, monkeypatch):
+    def start(*_, **__):
+        run_claimable(queue, lambda _, task: task.sleep(60))
+
+    send(queue, 1)
+    monkeypatch.setattr("recovery.cli.commands.actions.confirm", start)
+    assert "has started" in run("recovery cancel --state pending")
+    assert [task.state for task in queue.tasks()] == ["pending"]
+
+
 @pytest.mark.parametrize("if_open", ["skip", "replace", "unique", "debounce"])
 def test_a_bulk_retry_leaves_out_what_if_open_has_dropped(queue, run, if_open):
     for _ in range(3):

@@ -207,6 +207,23 @@ def test_8_17_a_bulk_cancel_touches_only_what_was_confirmed(api, firm, monkeypat
     assert (firm.counts().ended["cancelled"], firm.counts().open["pending"]) == (5, 5)
 
 
+def test_8_17_a_bulk_cancel_of_pending_tasks_spares_those_that_start_meanwhile(api, firm, monkeypatch):
+    """One starts and goes to sleep before the confirmation. Another is claimed in the middle of the batch."""
+    firm.send_all([Message(name, {}) for name in ("sleeps", "runs", "waits")])
+    page = Visitor(api, "boss", operates=True)
+    assert "Cancel 3 tasks?" in page.get("/all/cancel?state=pending").text
+    run_claimable(firm, app_of(sleeps=lambda _, task: task.sleep(60)))
+    cancel = Queue.cancel
+
+    def claim_and_cancel(queue, *arguments):
+        firm.claim("w", ["runs"])
+        return cancel(queue, *arguments)
+
+    monkeypatch.setattr(Queue, "cancel", claim_and_cancel)
+    page.post("/all/cancel?state=pending")
+    assert [task.state for task in sent(firm)] == ["pending", "running", "cancelled"]
+
+
 @on_sqlite
 def test_8_10_a_restore_lists_the_tokens_that_are_valid(open_queue, command):
     with open_queue() as queue:

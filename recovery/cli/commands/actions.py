@@ -32,10 +32,10 @@ from recovery.cli.output.terminal import error_text, wrapped
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import quoted_label
-from recovery.model.states import CANCELLED, DEAD, OPEN, RUNNING
+from recovery.model.states import CANCELLED, DEAD
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
-from recovery.queue.selection import RETRY_BATCH, found, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, found, spared_task, to_cancel, to_retry
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
@@ -138,17 +138,18 @@ def cancel(
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
     with database.open() as queue, StartedCallWarnings(queue, is_bulk=task_id is None) as started_calls:
+        fences: dict[str, int] = {}
         if task_id is not None:
             names = single_task_label(explain_or_exit(queue, task_id).task, dry_run=dry_run)
         else:
-            names = labels_of(started_calls.track_candidates(to_cancel(queue, wanted)))
+            names = labels_of(noting_fences(started_calls.track_candidates(to_cancel(queue, wanted)), fences))
             confirm(f"{count_phrase(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
-            if wanted.state not in (None, OPEN, RUNNING) and (task := queue.task(open_id)) and task.state == RUNNING:
-                spared = f"running    {names[open_id]}  not cancelled, because it has started"
-                yield json.dumps({"task_id": open_id, "state": RUNNING}) if as_json else spared
+            if task_id is None and (task := spared_task(queue, wanted, open_id, fences[open_id])):
+                spared = f"{task.state:<9}  {names[open_id]}  not cancelled, because it has started"
+                yield json.dumps({"task_id": open_id, "state": task.state}) if as_json else spared
                 return
             with started_calls.around_cancel(open_id):
                 was_open = queue.cancel(open_id, by, why, chain=chain)
@@ -238,6 +239,13 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
                 bar.print([wrapped(f"Warning: For {names[task_id]}, {text}.") for text in warnings], sys.stderr)
                 has_warned = True
     return has_warned
+
+
+def noting_fences(tasks: Iterable[Task], fences: dict[str, int]) -> Iterator[Task]:
+    """Yield the tasks, and record the fence of each under its id."""
+    for task in tasks:
+        fences[task.task_id] = task.fence
+        yield task
 
 
 def is_cancelled(queue: Queue, task_id: str) -> bool:

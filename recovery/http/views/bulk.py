@@ -29,7 +29,7 @@ from recovery.model.messages import Access, Actor, AuthContext, Task
 from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK_OPEN
 from recovery.operations.activity import database_time
 from recovery.queue import Queue, database_runtime
-from recovery.queue.selection import RETRY_BATCH, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, spared_task, spares_started, to_cancel, to_retry
 
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "retry": (*TASK_BAD_ENDS, CANCELLED),
@@ -40,7 +40,8 @@ ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
 EXAMPLES_MAX: Final = 5
 WARNED_MAX: Final = 100
 ID_CHARACTERS: Final = 12
-CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (ID_CHARACTERS + 1)
+FENCE_DIGITS_MAX: Final = 19
+CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (ID_CHARACTERS + FENCE_DIGITS_MAX + 1)
 
 
 async def confirm(site: Site, request: Request, access: Access) -> Response:
@@ -53,14 +54,17 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
     wanted = replace(wanted, **{bound: min(wanted.arguments().get(bound, now), now)})
     tasks = islice(_matching_tasks(site.service.queue, action, wanted, access), COUNTED_MAX + 1)
     examples = await site.service.call(lambda: list(islice(tasks, EXAMPLES_MAX)))
-    names = await site.service.call(lambda: {task.task_id: label(task) for task in chain(examples, tasks)})
+    listed = await site.service.call(
+        lambda: [(task.task_id, label(task), _confirmation_of(task, wanted)) for task in chain(examples, tasks)]
+    )
+    names = {task_id: name for task_id, name, _ in listed}
     values: dict[str, Any] = {"action": action, "wanted": texts, "criteria": CRITERIA, "examples": examples}
     values |= {"fields": wanted.arguments() | {"total": len(names)}, "counted_max": COUNTED_MAX}
     task_ids = list(names)[:COUNTED_MAX]
     # Remember the confirmed ids. An open task can start to match the filter later, for example because another task is
     # cancelled.
     if action == "cancel":
-        values["fields"]["confirmed"] = "-".join(task_id[:ID_CHARACTERS] for task_id in task_ids)
+        values["fields"]["confirmed"] = "-".join(confirmation for _, _, confirmation in listed[:COUNTED_MAX])
     warnings = await site.service.call(site.service.queue.retry_warnings, task_ids if action == "retry" else ())
     ids_by_warnings: dict[tuple[str, ...], list[str]] = {}
     for task_id, lines in warnings.items():
@@ -81,14 +85,16 @@ async def act(site: Site, request: Request, access: Access) -> Response:
     has_rate_limit = action == "retry" and access.rate is not None
     size = min(RETRY_BATCH, parse_rate(access.rate).messages) if has_rate_limit else RETRY_BATCH
     confirmed = set(fields.get("confirmed", "").split("-"))
-    matching_ids = (task.task_id for task in _matching_tasks(queue, action, wanted, access, after))
-    chosen = (task_id for task_id in matching_ids if action != "cancel" or task_id[:ID_CHARACTERS] in confirmed)
-    task_ids = await call(lambda: list(islice(chosen, size + 1)))
-    has_more = len(task_ids) > size
+    matches = _matching_tasks(queue, action, wanted, access, after)
+    chosen = (task for task in matches if action != "cancel" or _confirmation_of(task, wanted) in confirmed)
+    fences = await call(lambda: {task.task_id: task.fence for task in islice(chosen, size)})
+    has_more = await call(lambda: next(chosen, None) is not None)
     is_held = False
     try:
-        if task_ids:
-            await _change(site, action, task_ids[:size], fields, access)
+        if action == "cancel":
+            fields["changed"] += await call(_cancel, queue, wanted, fences, actor(access), fields.get("why"))
+        elif fences:
+            await _change(site, action, list(fences), fields, access)
     except RateLimited:
         has_more = is_held = True
     values: dict[str, Any] = {"action": action, "fields": fields, "has_more": has_more, "counted_max": COUNTED_MAX}
@@ -96,14 +102,11 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Apply a bulk action, such as cancel, to one batch of tasks. Record the progress in the form's `fields`."""
+    """Retry or resolve one batch of tasks. Record the progress in the form's `fields`."""
     call = site.service.call
     queue = site.service.queue
     by = actor(access)
     why = fields.get("why")
-    if action == "cancel":
-        fields["changed"] += await call(lambda: sum(queue.cancel(task_id, by, why) for task_id in task_ids))
-        return
     if action == "retry":
         await site.service.use_rate(access, len(task_ids))
     errors = await call(_retry if action == "retry" else _close, queue, task_ids, by, why)
@@ -112,6 +115,17 @@ async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str
     fields["after"] = task_ids[-1]
     if errors:
         fields["error"] = str(errors[0])
+
+
+def _confirmation_of(task: Task, wanted: TaskFilter) -> str:
+    """Return the text by which the form remembers a task. It changes if a task that should be waiting is claimed."""
+    return task.task_id[:ID_CHARACTERS] + (str(task.fence) if spares_started(wanted) else "")
+
+
+def _cancel(queue: Queue, wanted: TaskFilter, fences: dict[str, int], by: Actor, why: str | None) -> int:
+    """Cancel a batch of tasks, given as ids with their fences. Return how many were cancelled."""
+    task_ids = (task_id for task_id, fence in fences.items() if not spared_task(queue, wanted, task_id, fence))
+    return sum(queue.cancel(task_id, by, why) for task_id in task_ids)
 
 
 def _retry(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> list[RecoveryError]:
