@@ -221,6 +221,10 @@ class Misconfigured(RecoveryError, ValueError):
     default_text = "The URL, driver, connection or setting cannot be used."
 
 
+class NoServiceError(Misconfigured):
+    """Something else answered at a service's URL. For a worker that has reached the service before, it is an outage."""
+
+
 class StatementFailed(RecoveryError):
     """A statement failed for a reason that no other class covers. Nothing was changed. See the error's `__cause__`."""
 

@@ -130,12 +130,12 @@ class Client:
                         raise
 
     def _send_and_parse(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
-        token = self._token
+        token_hash = hash(self._token)  # Error trackers such as Sentry report local variables.
         try:
             response = self._send(method, path, data, timeout)
             if response.status == 401:  # The token may have been replaced in its file.
                 self._token = read_token(self.url)
-                if self._token != token:
+                if hash(self._token) != token_hash:
                     response = self._send(method, path, data, timeout)
             if data is not None and _is_refusal_by_proxy(response) and self._accepts_other_bodies():
                 response = self._send(method, path, data, timeout)  # The proxy may just have recovered from an outage.
@@ -145,7 +145,7 @@ class Client:
                         "of its firewall."
                     )
         except HTTPError as error:
-            raise self._connection_error(method, error) from error
+            raise self._connection_error(method, error) from None  # The frames of urllib3 hold the token.
         if response.status >= 300:
             raise self._response_error(method, response)
         try:
@@ -175,7 +175,9 @@ class Client:
             is_setup = status == 407 and not self.bytes_max
             return self._proxy_login_error() if is_setup else self._unreachable_error(f"HTTP status {status}")
         if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
-            return errors.Misconfigured(
+            if self.bytes_max:
+                return self._unreachable_error("its certificate is not trusted")
+            return errors.NoServiceError(
                 "The certificate of the service is not trusted. Set SSL_CERT_FILE to the certificate of its CA."
             )
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
@@ -183,7 +185,7 @@ class Client:
         return self._lost_response_error(method)
 
     def _proxy_login_error(self) -> errors.Misconfigured:
-        return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
+        return errors.NoServiceError(f"{self._connections.name} needs a user and a password in the proxy's URL.")
 
     def _unreachable_error(self, reason: str | None = None) -> errors.Unavailable:
         why = f" ({reason})" if reason else ""
@@ -227,8 +229,8 @@ class Client:
         if response.status == 407:
             return self._proxy_login_error()
         if location := response.headers.get("Location"):
-            return errors.Misconfigured(f"The service is at another address. Use {location.partition('/v1/')[0]}")
-        return errors.Misconfigured(
+            return errors.NoServiceError(f"The service is at another address. Use {location.partition('/v1/')[0]}")
+        return errors.NoServiceError(
             f"No recovery service was found at {self._connections.name} (HTTP status {response.status}). Check the URL."
         )
 

@@ -96,6 +96,21 @@ def test_14_19_a_locked_key_holds_up_only_its_own_deliveries(api, queue, open_qu
 
 
 @only_postgresql
+def test_12_7_a_locked_key_holds_up_only_its_own_sends_through_the_api(api, queue, open_queue):
+    token = queue.create_token("shop", sends_to=["review"])
+
+    def send(key):
+        return api.call("POST", "/v1/tasks", {"to": "review", "payload": {}, "key": key}, token)[0]
+
+    with ThreadPoolExecutor(40) as pool, queue.engine.begin() as connection:
+        open_queue(principal="shop").on(connection).send("review", {}, key="1")
+        held_up = [pool.submit(send, "1") for _ in range(40)]
+        wait_for(lambda: connection.scalar(WAITERS))
+        assert [send("2"), send(None), send(["not a key"])] == [202, 202, 422]
+    assert {answer.result() for answer in held_up} == {202}
+
+
+@only_postgresql
 def test_14_4_a_delivery_is_stored_even_if_its_sender_stops_waiting(api, queue):
     hook = github(queue)
     signature = hmac.new(hook.secret.encode(), b"{}", "sha256").hexdigest()

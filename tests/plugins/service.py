@@ -70,7 +70,7 @@ class ApiInThread(Api):
         served = service.Service(database_url, "", **settings)
         self.queue, self.pages = served.queue, page.Page(served)
         app = served.app([*api.Api(served).routes(), *self.pages.routes()], ["127.0.0.1", "localhost"])
-        self._server = uvicorn.Server(uvicorn.Config(wrap(app), log_config=None, ws="none"))
+        self._server = uvicorn.Server(uvicorn.Config(wrap(app), log_config=None, http="h11", ws="none"))
         served.is_ending = lambda: self._server.should_exit
         self._thread = threading.Thread(target=self._server.run, args=([listener],))
 

@@ -2,12 +2,18 @@
 
 import asyncio
 import base64
+import os
+import signal
 import socket
+import ssl
 import subprocess
 import sys
+import traceback
 from urllib.parse import urlsplit
+from uuid import uuid4
 
 import pytest
+import urllib3
 from starlette.responses import JSONResponse, Response
 
 from recovery import App, CommitUnknown, Misconfigured, Permanent, Queue, Unavailable, WorkerPause
@@ -15,6 +21,7 @@ from recovery.handlers import log
 from recovery.storage.database import url_of
 from recovery.worker import Worker
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
+from tests.plugins.queues import AUTH, envelope
 from tests.plugins.service import ApiInThread
 
 pytestmark = on_sqlite
@@ -221,3 +228,36 @@ def test_another_applications_error_in_json_is_an_outage(gateway, status):
         gateway.answer = lambda _: JSONResponse({"detail": "No."}, status)
         with pytest.raises(Unavailable):
             remote.claim("w", ["code"])
+
+
+def test_6_10_a_bad_certificate_is_an_outage_once_the_service_has_answered(gateway, token, monkeypatch):
+    """The error's local variables, which Sentry would report, do not contain the token."""
+
+    def refuse(*_, **__):
+        raise urllib3.exceptions.SSLError(ssl.SSLCertVerificationError())
+
+    with Queue.open(gateway.url) as remote:
+        monkeypatch.setattr(urllib3.PoolManager, "urlopen", refuse)
+        with pytest.raises(Unavailable, match="not trusted") as outage:
+            remote.send("code", {})
+    report = traceback.TracebackException(outage.type, outage.value, outage.tb.tb_next, capture_locals=True)
+    assert token not in "".join(report.format())
+    with pytest.raises(Misconfigured, match="SSL_CERT_FILE"):
+        Queue.open(gateway.url)
+
+
+@pytest.mark.slow
+def test_6_10_a_pool_waits_if_a_process_dies_while_a_proxy_answers_404(gateway, command, queue, token):
+    (command.folder / "dies.py").write_text("import os\ndef run(payload): return os.getpid()")
+    url = gateway.url.replace("//", f"//:{token}@")
+    worker = command.start("work", "--url", url, "--queue", "code", "--handler", "dies:run")
+
+    def process_id():
+        return queue.wait(queue.receive(envelope(str(uuid4()), queue="code"), AUTH).task_id, 60).result
+
+    first = process_id()
+    gateway.answer = lambda _: Response(status_code=404)
+    os.kill(first, signal.SIGKILL)
+    assert any("has answered before" in line for line in worker.stderr)
+    gateway.answer = lambda _: None
+    assert process_id() not in (first, None)

@@ -89,10 +89,11 @@ async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref(
     envelopes = [envelope_of(item, access) for item in items]
     await service.use_rate(access, len(envelopes))
     auth = AuthContext(access.name)
-    if isinstance(body, list):
-        acks = await service.call(context.queue.receive_all, envelopes, auth)
-    else:  # A single message can share a group commit with concurrent requests.
-        acks = [await service.call(context.queue.receive, envelopes[0], auth, parent=parent)]
+    async with service.turn_to_send(envelopes):
+        if isinstance(body, list):
+            acks = await service.call(context.queue.receive_all, envelopes, auth)
+        else:  # A single message can share a group commit with concurrent requests.
+            acks = [await service.call(context.queue.receive, envelopes[0], auth, parent=parent)]
     answers = [{"task": ack.task_id, "duplicate": ack.duplicate} for ack in acks]
     status = 200 if all(ack.duplicate for ack in acks) else 202
     return JsonResponse(answers if isinstance(body, list) else answers[0], status)

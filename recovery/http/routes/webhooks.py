@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final, NamedTuple
-from weakref import WeakValueDictionary
 
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from recovery.errors import Busy, InvalidEnvelope, RateLimited, RecoveryError
+from recovery.errors import InvalidEnvelope, RateLimited, RecoveryError
 from recovery.http.problems import JsonResponse, Problem, problem_of, with_problem_responses
 from recovery.http.requests import read_ahead
 from recovery.http.routes.webhook_kinds import KINDS, Incoming
 from recovery.http.service import Service
+from recovery.http.turns import QueueAndKey
 from recovery.model.access.webhooks import NAME, PATH_PREFIX, Event, Webhook, task_key
 from recovery.model.validation import JSON_DEPTH_MAX
 from recovery.repositories.access.webhooks import REFUSALS_MAX, REPLAYS_SHARE
@@ -24,11 +22,6 @@ from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4
 """The size limit of a body, as a multiple of the payload limit. Form encoding can triple a payload's size."""
-STORES_MAX: Final = 6
-"""How many deliveries with a key, and how many without one, may use the database at once.
-
-The other connections stay free for workers.
-"""
 TURN_SECONDS: Final = 120.0
 """How long a delivery waits for its turn before it is refused."""
 LESS: Final = "Use the webhook's --field option to keep only part of each body."
@@ -54,9 +47,7 @@ class WebhookApi:
         """A cache of webhooks by name, used to verify signatures while the database is unavailable."""
         self._unrecorded: dict[tuple[str, str], Refusal] = {}
         self._recording: asyncio.Task[None] | None = None
-        self._keyed_stores = asyncio.Semaphore(STORES_MAX)
-        self._stores = asyncio.Semaphore(STORES_MAX)
-        self._key_locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._turns = service.turns
 
     def route(self) -> Route:
         """Return the Starlette route that receives all webhooks."""
@@ -122,7 +113,7 @@ class WebhookApi:
             event = await self._call(incoming.event, data)
             if isinstance(event, Response):
                 return event
-            async with self._turn(incoming.webhook, event):
+            async with self._turns.take(_keys_of(incoming.webhook, event), TURN_SECONDS):
                 ack = await self._call(self._runtime.receive_event, incoming.webhook, event)
         except RecursionError:
             raise Problem(
@@ -133,22 +124,6 @@ class WebhookApi:
                 raise Problem(413, f"{error} {LESS}", error.field, error.limit) from error
             raise
         return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
-
-    @asynccontextmanager
-    async def _turn(self, webhook: Webhook, event: Event) -> AsyncIterator[None]:
-        """Wait until a delivery may use the database. Those with one key take turns, because the key may be locked."""
-        key = None
-        with suppress(InvalidEnvelope):  # Storing the delivery reports this.
-            key = task_key(webhook, event)
-        async with AsyncExitStack() as stack:
-            try:
-                async with asyncio.timeout(TURN_SECONDS):
-                    if key is not None:
-                        await stack.enter_async_context(self._key_locks.setdefault((webhook.to, key), asyncio.Lock()))
-                    await stack.enter_async_context(self._stores if key is None else self._keyed_stores)
-            except TimeoutError:
-                raise Busy("Too many deliveries are waiting for the database. Deliver this one again.") from None
-            yield
 
     async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
         """Record that a webhook request was refused. If the database is down, keep trying in the background."""
@@ -181,6 +156,14 @@ class WebhookApi:
         except RecoveryError:
             return False
         return True
+
+
+def _keys_of(webhook: Webhook, event: Event) -> list[QueueAndKey]:
+    try:
+        key = task_key(webhook, event)
+    except InvalidEnvelope:  # Storing the delivery reports this.
+        return []
+    return [] if key is None else [(webhook.to, key)]
 
 
 def _creates_no_task(incoming: Incoming, data: bytes) -> bool:

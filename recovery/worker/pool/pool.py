@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from recovery.app import App
-from recovery.errors import Misconfigured, RecoveryError
+from recovery.errors import Misconfigured, NoServiceError, RecoveryError
 from recovery.handlers import Handler
 from recovery.integrations.logs import keep_warnings_visible, log_as_json
 from recovery.model.messages import Claim
@@ -29,6 +29,7 @@ from recovery.model.traces import untraced
 from recovery.operations import maintenance
 from recovery.queue import Queue, database_runtime
 from recovery.storage.forks import is_patched
+from recovery.storage.log import warn_once
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
@@ -128,7 +129,8 @@ class WorkerPool:
         # deletes old tasks itself, so that no separate process has to import the App every minute.
         self._needs_app = needs_app
         self._config = config
-        self._open_queue = open_queue
+        self._connect = open_queue
+        self._has_connected = mmap.mmap(-1, 1)
         # A worker process calls `load_app(is_first)` before `open_queue`, because the App may specify the database.
         self._load_app = load_app
         self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
@@ -156,6 +158,20 @@ class WorkerPool:
     def check(self, queue: Queue) -> None:
         """Create a worker without running it, to raise any configuration errors. This imports the user's code."""
         self._new_worker(queue, 1)
+
+    def _open_queue(self) -> Queue:
+        """Open the queue. If one of the pool's processes has reached the service before, wait until it is back."""
+        while True:
+            try:
+                queue = self._connect()
+            except NoServiceError as error:
+                if not self._has_connected[0]:
+                    raise
+                warn_once(f"{error} (Retrying, because the service has answered before.)")
+                time.sleep(RESTART_SECONDS)
+            else:
+                self._has_connected[0] = 1
+                return queue
 
     def _jobs(self) -> list[Job]:
         jobs = [

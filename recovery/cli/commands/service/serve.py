@@ -137,9 +137,14 @@ class ServeOptions(Options):
             print(f"Page: {address}{link}  (works once, within 10 minutes)", file=sys.stderr, flush=True)
         hosts = [self.host, "localhost", "127.0.0.1", "::1", *(self.allow_host or ())]
         app = service.app([*Api(service).routes(), *page.routes()], hosts)
-        server = uvicorn.Server(
-            uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=3, timeout_keep_alive=KEEP_ALIVE_SECONDS)
+        config = uvicorn.Config(
+            app,
+            http="h11",  # httptools drops the body of a request that offers an upgrade to HTTP/2.
+            log_level="warning",
+            timeout_graceful_shutdown=3,
+            timeout_keep_alive=KEEP_ALIVE_SECONDS,
         )
+        server = uvicorn.Server(config)
         service.is_ending = lambda: server.should_exit
         with self._open_queue() as queue, Chores(queue).running():
             server.run([listener])
