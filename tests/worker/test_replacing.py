@@ -10,6 +10,7 @@ import urllib3
 
 from recovery import Message, Queue
 from tests.plugins.commands import on_sqlite, wait_for
+from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
 
 SHOP = """
@@ -37,6 +38,22 @@ def failed(error, claim):
 async def stopped():
     with open("stopped", "a") as file:
         file.write("stopped\\n")
+"""
+HOLDS_A_KEY = """
+import sqlalchemy.orm, threading
+
+app = recovery.App(session=sqlalchemy.orm.sessionmaker(recovery.open_engine({url!r})), principal="me", busy_seconds=1)
+has_sent = threading.Event()
+
+@app.task(queue="mail", claim=True)
+def plain(claim):
+    claim.fence > 1 or has_sent.wait()
+
+@app.task(session=True, timeout_seconds=2)
+def order(session):
+    plain.using(key="ann").send()
+    has_sent.set()
+    time.sleep(600)
 """
 PLAIN = {"recovery:function": "plain"}
 
@@ -93,6 +110,17 @@ def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
     queue.send("mail", {"recovery:function": "hang"}, max_attempts=1)
     command.run("work", "--app", "shop:app", "--drain", "--grace", 0)
     assert "because a task of 'hang' did not end" in str(queue.explain(task_id))
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_4_14_a_stuck_function_is_killed_although_a_result_waits_for_its_lock(command, queue):
+    (command.folder / "shop.py").write_text(SHOP + HOLDS_A_KEY.format(url=command.url))
+    mail = queue.send("mail", PLAIN, key="ann").task_id
+    order = queue.send("default", {"recovery:function": "order"}, max_attempts=1).task_id
+    command.start("work", "--app", "shop:app", "--grace", 0)
+    assert queue.wait(order, 60).reason == "timed out after 2 s"
+    assert queue.wait(mail, 60).state == "done"
 
 
 @pytest.mark.slow
