@@ -13,6 +13,7 @@ from tests.plugins.agents import AGENT, call, git, talk
 from tests.plugins.commands import line, living, on_sqlite, wait_for
 
 
+@pytest.mark.slow
 def test_an_agent_answers(agent, tmp_path):
     """It gets the sender's name, the instructions and the prompt, and the arguments of its user."""
     (tmp_path / "rules").write_text("Be brief.")

@@ -117,6 +117,7 @@ def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, thread
     assert "You have begun with this task before" in second["input"][0]["text"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("stubborn", 2)])
 def test_15_16_a_resumed_thread_has_the_workers_present_settings(queue, tmp_path, quirk, threads):
     """One that does not take them is left for a new one."""

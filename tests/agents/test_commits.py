@@ -80,6 +80,7 @@ def shop(tmp_path, monkeypatch, database_url):
         yield Shop(tmp_path, queue)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["app", "vendor"])
 def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
     file = f"{package}/lib/money.py"
@@ -116,6 +117,7 @@ def test_15_18_a_check_has_the_branches_and_remotes_of_the_repository(shop):
     assert shop.task("", check=check).state == "done"
 
 
+@pytest.mark.slow
 def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop):
     script = f"""{WITH_SUBMODULE}
         mkdir -p web/node_modules library/node_modules lib/vendor web/ui; touch web/ui/index.js test.env lib/other
@@ -187,6 +189,7 @@ def test_15_18_a_command_of_several_lines_fails_if_one_does(shop, check, passes)
     assert (task.state == "done") == passes, task.last_error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "[::1]"])
 def test_15_18_the_queues_url_is_hidden_in_any_spelling(shop, open_queue, monkeypatch, host):
     queue = open_queue(principal="me")
@@ -784,6 +787,7 @@ def test_an_agent_of_an_embedded_worker_gets_no_token(shop, monkeypatch):
     assert "hunter2" not in shop.read("environment")
 
 
+@pytest.mark.slow
 def test_a_task_leaves_the_users_unreachable_worktree_registered(shop):
     git(shop.folder, "worktree", "add", "-q", "--detach", "../mine")
     (shop.home / "mine").rename(shop.home / "unmounted")
@@ -791,11 +795,13 @@ def test_a_task_leaves_the_users_unreachable_worktree_registered(shop):
     assert (shop.folder / ".git/worktrees/mine").exists()
 
 
+@pytest.mark.slow
 def test_a_merge_that_changes_no_file_is_committed(shop):
     merge = "git merge --no-commit --no-ff $(git commit-tree -p HEAD -m Other 'HEAD^{tree}')"
     assert git(shop.folder, "rev-list", "--merges", shop.task(merge).result["commit"])
 
 
+@pytest.mark.slow
 def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
     outside = ["@~/a", "@/etc/b", "@src/../../c", '@"/d e"']
     inside = 'me@/host @src/app.py @property "@/lib"'
@@ -805,6 +811,7 @@ def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
         assert text in shop.read("prompt")
 
 
+@pytest.mark.slow
 def test_a_missing_settings_file_costs_no_attempt(shop):
     task = shop.task("echo 'Error: Settings file not found: missing.json'; exit 1")
     assert (task.state, task.attempts) == ("pending", 0)

@@ -133,6 +133,7 @@ def test_15_10_an_unknown_ending_fails_the_task_at_once(queue, printing, name, l
     assert ", ".join(PROFILES[name].tested) in task.reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [end("finished"), {"type": "finished"}, end("refusal")])
 def test_15_10_a_worker_that_takes_the_run_over_does_not_repeat_it(queue, printing, tmp_path, last):
     """The first attempt sees the end, but does not get to store it."""

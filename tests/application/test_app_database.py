@@ -185,6 +185,7 @@ def test_4_31_with_a_token(api, remote, queue, token, monkeypatch):  # noqa: F81
     assert [task.result for task in sent(queue)] == ["stored", 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_4_31_a_plain_send_joins_the_session_of_its_function(own_engine, async_url, queue, is_async):
     """A hook that runs afterwards sends in a transaction of its own."""
@@ -229,6 +230,7 @@ def test_9_16_the_fixtures_cover_every_send(real_app):
         assert {task.sender for task in sent(queue)} == {"shop"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", ["app", "queue"])
 def test_9_16_redirect_covers_every_send_and_can_empty_the_tables(real_app, own_engine, open_queue, target):
     confirm, redirected = confirming(real_app), real_app if target == "app" else open_queue()

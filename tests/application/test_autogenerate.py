@@ -82,6 +82,7 @@ class Application:
         command.check(self.config)
 
 
+@pytest.mark.slow
 def test_autogenerate_sees_only_the_applications_tables(engine, database_url):
     def dropped(include_name):
         with engine.connect() as connection:
@@ -138,6 +139,7 @@ def test_9_13_one_history(empty_url, tmp_path, driver, options):
         assert queue.claim("worker").task_id == task_id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["connection", "sql"])
 def test_9_13_a_new_release(empty_url, database_url, tmp_path, way):
     """The old call keeps its meaning, and the new one says where it begins, for `--sql`."""
@@ -168,6 +170,7 @@ def test_9_13_sql_creates_the_schema_and_goes_on_outside_of_it(empty_url, tmp_pa
     assert {"orders", "alembic_version"} <= set(table_names(empty_url))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", samples.REVISIONS)
 def test_9_13_the_tables_of_a_release_join_the_history(empty_url, tmp_path, release):
     told = samples.load(release, empty_url)
@@ -178,6 +181,7 @@ def test_9_13_the_tables_of_a_release_join_the_history(empty_url, tmp_path, rele
         check_rows(queue, release, told)
 
 
+@pytest.mark.slow
 @each(ENGINES)
 def test_9_13_a_revision_that_fails_takes_the_tables_back(empty_url, tmp_path, driver, options):
     application = Application(tmp_path, plain_engine(empty_url, driver, **options))
@@ -187,6 +191,7 @@ def test_9_13_a_revision_that_fails_takes_the_tables_back(empty_url, tmp_path, d
     assert set(table_names(empty_url)) <= {"alembic_version"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argument", ["op.get_bind().engine.url", "op.get_bind()"])
 def test_9_1_migrate_leaves_a_running_alembic_intact(empty_url, tmp_path, argument):
     application = Application(tmp_path, plain_engine(empty_url))
@@ -246,6 +251,7 @@ def test_9_13_one_line_in_the_log(empty_url, tmp_path, caplog):
     assert [line.split()[0] for line in lines] == ["Running", "Bringing", "Running"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("second", [{"table_prefix": "mail_"}, {"schema": "mail"}], ids=["prefix", "schema"])
 def test_9_13_each_queue_needs_a_call_of_its_own(empty_url, tmp_path, backend, second):
     """The second one exists only in the developer's database. On SQLite, a schema makes no second queue."""
@@ -264,6 +270,7 @@ def test_9_13_each_queue_needs_a_call_of_its_own(empty_url, tmp_path, backend, s
     application.check()
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("arguments", ["table_prefix=PREFIX", '**{"table_prefix": PREFIX}'])
 def test_9_13_a_call_may_compute_its_prefix(empty_url, tmp_path, arguments):

@@ -60,6 +60,7 @@ def test_9_18_times_are_not_rounded(database_url, driver):
         on_connection(database_url, driver, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lazy", [False, True])
 def test_9_18_the_tables_of_each_tenant_are_checked(database_url, engine, lazy):
     migrate(database_url, schema="behind")
@@ -71,6 +72,7 @@ def test_9_18_the_tables_of_each_tenant_are_checked(database_url, engine, lazy):
             queue.on(connection).send("default", {})
 
 
+@pytest.mark.slow
 @each_driver
 def test_10_1_errors_of_each_driver(database_url, engine, driver):
     def scenario(connection):
@@ -97,6 +99,7 @@ def test_10_1_errors_of_each_driver(database_url, engine, driver):
         on_connection(database_url, driver, scenario)
 
 
+@pytest.mark.slow
 @each_driver
 def test_10_1_a_locked_key_is_passed_over_on_each_driver(database_url, engine, clock, driver):
     """The short wait for it ends in an error of the driver, which must not keep other lost tasks from ending."""
@@ -115,6 +118,7 @@ def test_10_1_a_locked_key_is_passed_over_on_each_driver(database_url, engine, c
         on_connection(database_url, driver, scenario)
 
 
+@pytest.mark.slow
 @each_driver
 def test_9_1_each_driver_names_the_view_that_is_in_the_way(empty_url, driver):
     samples.load("905cba8", empty_url)
@@ -136,6 +140,7 @@ def test_10_1_a_transaction_that_the_caller_has_aborted(database_url, queue, dri
     on_connection(database_url, driver, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_10_1_gathered_sends_on_one_session_take_turns(database_url, queue, driver):
     engine = create_async_engine(sa.make_url(database_url).set(drivername=f"postgresql+{driver}"))

@@ -138,6 +138,7 @@ def test_9_4_a_savepoint_that_comes_first(queue, engine, is_session):
     assert stored(queue, engine) == ["a", "b"]
 
 
+@pytest.mark.slow
 @each_engine
 def test_9_4_every_kind_of_statement(open_queue, engine):
     """Each driver binds parameters in its own way."""
@@ -369,6 +370,7 @@ def test_9_4_a_thousand_transactions_beside_a_busy_worker(database_url, engine):
     assert counts.ended["done"] > done_before
 
 
+@pytest.mark.slow
 @on_engines(*(kind for kind in SQLITE if "prepare" in kind))
 @pytest.mark.parametrize("is_open_elsewhere", [False, True])
 def test_9_4_a_connection_that_is_older_than_wal_takes_the_write_lock(make_engine, kind, tmp_path, is_open_elsewhere):

@@ -93,6 +93,7 @@ def test_9_4_an_async_session(run, queue):
     assert stored(queue) == ["a", "b"]
 
 
+@pytest.mark.slow
 @each_driver
 def test_9_4_the_methods_on_an_async_connection(run):
     """Each driver binds parameters in its own way, and every kind of statement works on each."""

@@ -98,6 +98,7 @@ def check_shop(queue, sessions):
         assert session.scalar(COUNT) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [sa.SingletonThreadPool, sa.StaticPool])
 def test_9_16_in_memory(pool):
     """The tables are created, and the handlers find the test's database."""
@@ -111,6 +112,7 @@ def test_9_16_in_memory(pool):
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("backend", "driver"), [("sqlite", "pysqlite"), ("postgresql", "psycopg2")], indirect=["backend"]
 )

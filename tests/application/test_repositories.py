@@ -32,6 +32,7 @@ from tests.plugins.steps import app_of
 OF_A_QUEUE = [InboxRepository, TaskRepository, OutboxRepository]
 
 
+@pytest.mark.slow
 def test_a_task_goes_through_all_repositories(queue, receiver, engine):
     """All of it is stored by the caller's COMMIT, and an error undoes one call."""
     with engine.connect() as connection:

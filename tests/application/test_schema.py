@@ -48,6 +48,7 @@ def test_9_14_beside_a_tenant(database_url, engine):
         assert (len(queue.tasks()), unqualified.tasks()) == (1, [])
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize(
     ("query", "schema", "advice"),

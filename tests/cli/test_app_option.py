@@ -48,6 +48,7 @@ def test_4_32_each_command_with_a_url_takes_an_app():
             assert "--app" in flags or "--url" not in flags, leaf.name
 
 
+@pytest.mark.slow
 def test_4_32_commands_use_the_database_of_the_app(run):
     run("migrate", "--app", "shop:app")
     run("send", "--app", "shop:app", "--as", "ann", "--max-attempts", "40", "--payload", INVOICE)
@@ -56,10 +57,12 @@ def test_4_32_commands_use_the_database_of_the_app(run):
     assert json.loads(run("list", "--json", RECOVERY_APP="shop:app"))["result"] == 7
 
 
+@pytest.mark.slow
 def test_4_32_a_url_that_is_typed_wins_over_the_variable(run, database_url):
     assert "There are no tasks." in run("status", "--url", database_url, RECOVERY_APP="missing:app")
 
 
+@pytest.mark.slow
 def test_4_32_a_plain_handler_serves_the_database_of_the_variable(run):
     run("migrate", "--app", "shop:app")
     run("send", "--app", "shop:app", "--as", "ann", "--payload", "{}")
@@ -67,6 +70,7 @@ def test_4_32_a_plain_handler_serves_the_database_of_the_variable(run):
     assert json.loads(run("list", "--json", "--app", "shop:app"))["state"] == "done"
 
 
+@pytest.mark.slow
 def test_4_32_up_does_not_guess_the_database_of_an_app_that_it_cannot_import(command):
     process = command.start("up", "--app", "missing:app", RECOVERY_URL="")
     _, errors = process.communicate(timeout=120)
@@ -74,6 +78,7 @@ def test_4_32_up_does_not_guess_the_database_of_an_app_that_it_cannot_import(com
     assert "missing" in errors
 
 
+@pytest.mark.slow
 def test_4_32_a_command_warns_if_the_variable_overrides_the_database_of_the_app(run, command):
     process = command.start("migrate", "--app", "shop:app", RECOVERY_URL=f"sqlite:///{command.folder}/other.db")
     _, errors = process.communicate(timeout=120)

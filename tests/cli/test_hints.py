@@ -8,6 +8,7 @@ from tests.plugins.queues import AUTH, LEASE_SECONDS, envelope
 from tests.upgrade import samples
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("release", ["905cba8", "2c0ea14"])
 def test_a_backup_before_the_upgrade(command, empty_url, release):

@@ -24,6 +24,7 @@ def failed_days_ago(command, days, payload, **options):
     return task_id[:12]
 
 
+@pytest.mark.slow
 def test_a_retry_leaves_a_request_in_its_day(command):
     task_id = failed_days_ago(command, 3, {"prompt": "Fix the cart"})
     _, retry_id, name = command.run("retry", task_id).out.strip().split("  ")

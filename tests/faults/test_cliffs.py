@@ -252,6 +252,7 @@ def test_3_6_the_order_holds_among_expired_tasks(queue, clock, delayed):
     assert [[claim.payload["n"] for claim in batch] for batch in batches] == [[5, 0], [1, 4], []]
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_7_7_a_late_reply_is_passed_over_for_a_second_at_most(busy, database_url):
     claims = busy.claim_batch("w", 20)

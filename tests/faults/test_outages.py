@@ -160,6 +160,7 @@ def test_a_worker_lets_others_resume_first(defaults, clock):
     assert claimed_at[0] >= back_at + 30
 
 
+@pytest.mark.slow
 def test_replies_of_two_senders(queue, clock, new_migrated, open_queue):
     """Each of two receivers gets the replies to its own name."""
     for number in range(10):

@@ -135,6 +135,7 @@ def test_9_20_purging_a_request_reads_only_its_tasks(engine, database_url, clock
     assert not found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("analysed", ["when empty", "when full"])
 def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, analysed):
     """Neither its blocked tasks nor those that have ended, even if the whole table has one key."""
@@ -156,6 +157,7 @@ def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, anal
     assert (bool(found), queue.task("task 1005000").state) == (False, "pending")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("analysed", ["when empty", "when full"])
 def test_a_worker_reads_no_task_that_waits(backend, engine, database_url, clock, analysed):
     """Suspended, asked and blocked tasks of its queue cost it nothing."""
@@ -176,6 +178,7 @@ def test_a_worker_reads_no_task_that_waits(backend, engine, database_url, clock,
     assert not scans
 
 
+@pytest.mark.slow
 def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url, clock):
     """Neither tasks that are done, nor replies that were delivered or that nobody collects."""
     fill(engine)

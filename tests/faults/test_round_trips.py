@@ -91,6 +91,7 @@ def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
     assert counts == dict.fromkeys(counts, 2)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
     """The example of the README: a request that sends, and a function with one statement. Both count their notice."""
@@ -137,6 +138,7 @@ def test_9_18_the_worker_restores_the_planner_before_it_commits(queue, engine):
     assert settings == [settings[0]] * 2
 
 
+@pytest.mark.slow
 def test_9_17_the_usual_call_goes_straight_to_the_driver(queue, monkeypatch):
     """This also notices a release of SQLAlchemy or psycopg that lacks a private part which that needs."""
     for _ in range(WARM_UP):
@@ -247,6 +249,7 @@ def test_9_17_the_row_says_whether_a_task_has_a_key_or_a_caller(queue):
     assert [queue.task(task_id).state for task_id in (waiting.task_id, caller)] == ["pending", "pending"]
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("event", ["INSERT ON tasks", "UPDATE ON tasks", "INSERT ON outbox"])
 def test_9_17_a_row_that_a_trigger_leaves_out_is_an_error(queue, database_url, unchanged, event):
@@ -268,6 +271,7 @@ def test_9_17_a_row_that_a_trigger_leaves_out_is_an_error(queue, database_url, u
             call()
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("fault", ["rollback", "trigger", "lost connection"])
 def test_9_17_prepared_statements_go_on_after_a_fault(queue, database_url, caplog, fault):
@@ -292,6 +296,7 @@ def test_9_17_prepared_statements_go_on_after_a_fault(queue, database_url, caplo
     assert (queue.counts().ended["done"], caplog.records) == (5 * WARM_UP + 6, [])
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_17_compiled_statements_obey_a_schema_translate_map(queue, database_url):
     migrate(database_url, schema="tenant")

@@ -52,6 +52,7 @@ def test_1_4_a_lock_wait_delays_the_others_briefly(queue, engine, pool, rival):
     waiting.result()
 
 
+@pytest.mark.slow
 def test_1_4_an_error_reaches_its_own_caller_only(queue, refuse, pool):
     """The database refuses some messages. Their senders are told, and all other messages are stored."""
     refuse("INSERT", "tasks", "NEW.priority = 7")

@@ -140,6 +140,7 @@ def test_9_6_a_slow_read_is_repeated_although_another_thread_has_read_since_the_
         assert not queue.has_open()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("losses", [1, 99])
 def test_9_6_a_backup_is_repeated_after_a_loss_of_locks_or_fails(url, tmp_path, losses):
     with Queue.open(url, principal="me") as queue:
@@ -216,6 +217,7 @@ def test_9_8_a_deleted_file_is_missed(url, tmp_path):
         assert stored_in(queue) == 3
 
 
+@pytest.mark.slow
 def test_9_6_a_file_that_was_moved_keeps_everything(url, tmp_path):
     """Whoever moves the database away while a queue is open finds every message in it."""
     with programs.open_queue(url) as queue:
@@ -227,6 +229,7 @@ def test_9_6_a_file_that_was_moved_keeps_everything(url, tmp_path):
         assert stored_in(moved) == programs.MESSAGES
 
 
+@pytest.mark.slow
 def test_the_last_one_leaves_one_complete_file(url, tmp_path):
     """When nobody uses the queue any more, the database is one file that can be copied or moved."""
     with programs.open_queue(url) as queue, programs.open_queue(url) as other:
@@ -235,6 +238,7 @@ def test_the_last_one_leaves_one_complete_file(url, tmp_path):
     assert [file.name for file in tmp_path.iterdir()] == ["recovery.db"]
 
 
+@pytest.mark.slow
 def test_nobody_leaves_wal_mode_while_a_queue_is_open(url, tmp_path):
     """Another program cannot change the journal mode of a file in use, also after its locks were dropped."""
     with programs.open_queue(url) as queue:

@@ -182,6 +182,7 @@ def test_16_4_work_prints_that_the_budget_is_spent(command):
     assert f"recovery show {short}" in hint
 
 
+@pytest.mark.slow
 def test_16_7_a_cleanup_does_not_begin_and_a_larger_budget_goes_on(either, shop):
     ran = []
 
@@ -225,6 +226,7 @@ def test_16_3_the_page_has_the_cost_and_says_what_is_unknown(shop, api):
     assert "· $0.004 + unknown" in text
 
 
+@pytest.mark.slow
 def test_16_7_the_page_asks_an_operator_for_a_larger_budget(shop, api):
     task_id = shop.send("default", {}, budget_usd=1).task_id
     claim = shop.claim("w")

@@ -54,6 +54,7 @@ def test_a_stub_holds_for_one_run(firm):
         assert run_request(firm, app, firm.send("request", {}).task_id, stubs=stubs).result == [result] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["v2"], ["--queue", "request"]])
 @on_sqlite
 def test_cancel_warns_of_a_running_call(firm, command, arguments):

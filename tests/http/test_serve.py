@@ -121,6 +121,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
                 assert answer == api.call(method.upper(), path.replace("{task}", "0" * 64), body, tokens["other"])[1]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_who_gets_the_reply_does_not_see_the_payload(command, tokens):
     """Neither by a route, nor on the page. A worker sees what became of its own work only."""

@@ -7,6 +7,7 @@ from tests.http.webhooks import github, post, standard
 from tests.plugins.commands import on_sqlite
 
 
+@pytest.mark.slow
 def test_2_17_a_token_sends_and_searches_titles_but_not_hidden_ones(remote, open_queue, api, monkeypatch):
     request = remote.send("code", {}, title="Fix the cart").task_id
     claim = remote.claim("w", ["code"])

@@ -27,6 +27,7 @@ def ask(payload, task):
     return task.ask("boss", "Publish <evil>?", choices=["yes <evil>\u202e", "no"])
 
 
+@pytest.mark.slow
 def test_only_who_has_the_right_answers_and_only_once(api, firm, unchanged):
     request = started(firm, ask, message_id="secret request")
     path = f"/tasks/{firm.questions()[0].task_id}"
@@ -85,6 +86,7 @@ def test_6_9_no_page_shows_or_changes_what_is_not_theirs(api, firm, unchanged):
             assert reader.status == 200
 
 
+@pytest.mark.slow
 def test_a_form_sent_twice_gives_one_task(api, queue):
     shop = Visitor(api, "shop", sends_to=["code"])
     form = shop.hidden | {"to": "code", "text": "Fix\r\n</textarea><evil>"}
@@ -100,6 +102,7 @@ def test_a_form_sent_twice_gives_one_task(api, queue):
     assert Visitor(api, "root", operates=True).post("/send", to="code", text="Do it.").status == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "deadline"), [("/all/retry?state=expired&", 1), ("/all/cancel?", None)])
 def test_all_of_a_filter_but_none_that_came_later(api, firm, clock, monkeypatch, path, deadline):
     monkeypatch.setattr(bulk, "RETRY_BATCH", 2)
@@ -129,6 +132,7 @@ def test_the_rate_of_a_token_holds_for_every_form(api, firm, clock, unchanged):
     assert "3 tasks retried Back" in visitor.post(path, **form).text
 
 
+@pytest.mark.slow
 def test_the_chart_and_the_tree(api, firm, clock):
     firm.send("default", {}, deadline=1)
     clock.advance(7_200)
@@ -152,6 +156,7 @@ def test_the_chart_and_the_tree(api, firm, clock):
     assert bars == [("0", "50"), ("20", "30"), ("50", "50"), ("90", "10")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("failed", "tolerance"), [(3, 0), (1_500, 127)])
 def test_the_chart_samples_older_tasks_but_misses_no_rare_failure(api, queue, engine, monkeypatch, failed, tolerance):
     monkeypatch.setattr(activity, "EXACT_TASKS", 100)

@@ -36,6 +36,7 @@ def firm(open_queue):
     return open_queue(principal="firm")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("create", [github, standard, stripe])
 def test_14_20_a_delivery_wakes_the_tasks_of_its_queue(api, firm, create):
     """The name comes from the whole body, the payload is a task's, and no task can be claimed for the delivery."""
@@ -49,6 +50,7 @@ def test_14_20_a_delivery_wakes_the_tasks_of_its_queue(api, firm, create):
     assert (firm.task(elsewhere).state, firm.replies(recipient=hook.name)) == ("suspended", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("create", [github, standard, stripe])
 def test_14_20_the_first_event_of_a_name_stays_until_it_is_purged(api, firm, clock, create):
     hook = create(firm, emit=EMIT, fields=["data"])

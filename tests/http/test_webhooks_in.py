@@ -191,6 +191,7 @@ def test_14_5_events_and_fields_are_chosen(api, queue, unchanged):
     assert post(api, hook, {"action": "any"}, "d-2", "issues")[0] == 202
 
 
+@pytest.mark.slow
 def test_14_7_a_refusal_needs_attention_until_it_is_redelivered(api, queue, clock):
     hook, large = github(queue), PULL | {"diff": "s3cr3t" * 200_000}
     cases = {

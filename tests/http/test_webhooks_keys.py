@@ -36,6 +36,7 @@ def test_14_19_a_key_has_the_text_of_the_body_as_it_is(api, queue):
         assert queue.task(post(api, hook, {"items": [value]}, f"d-{number}")[1]["task"]).key == key
 
 
+@pytest.mark.slow
 def test_14_19_a_body_that_gives_no_key_is_a_recorded_refusal(api, queue):
     """It uses none of the rate, no reason repeats the body, and a redelivery works once the template is right."""
     hook = github(queue, key="order:{order}", rate="1/day")
@@ -84,6 +85,7 @@ def test_the_commands_take_and_show_a_key(command):
     assert command.run("webhook", "list").out.endswith("Each task of pulls:\n  Key      pull:{number}\n")
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_14_19_a_locked_key_holds_up_only_its_own_deliveries(api, queue, open_queue):
     hook = github(queue, key="{order}")

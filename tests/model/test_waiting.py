@@ -142,6 +142,7 @@ class WaitingWalk(Walk):
         *_, self.settled = self.settled, *itertools.takewhile(lambda task: task.ended_at, tasks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "steps"), WALKS)
 def test_11_and_12_random_waits(open_queue, engine, clock, seed, steps):
     """After every call, each task is in the model's state. In the end, its timeline leads there without a gap."""

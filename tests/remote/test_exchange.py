@@ -10,6 +10,7 @@ from recovery.testing import run_claimable, sent
 from tests.plugins.databases import only_sqlite
 
 
+@pytest.mark.slow
 def test_4_12_slots_by_the_service(remote, clock):
     """Every kind of ending arrives, and a message that the token may not send fails its task alone."""
     app, barrier = App(), asyncio.Barrier(5)

@@ -11,6 +11,7 @@ from tests.plugins.commands import on_sqlite
 from tests.plugins.service import ApiInThread
 
 
+@pytest.mark.slow
 def test_4_21_functions_with_a_token(queue, remote, caplog):
     """The worker cannot store a schedule, and says so."""
     app = App()
@@ -24,6 +25,7 @@ def test_4_21_functions_with_a_token(queue, remote, caplog):
     assert "cannot store the schedules" in caplog.text
 
 
+@pytest.mark.slow
 def test_2_1_a_setting_raises_the_limit_of_attempts(open_queue, clock):
     """What is stored keeps its attempts for workers, retries and schedules without the setting."""
     usual, generous, app = open_queue(principal="shop"), open_queue(principal="shop", attempts_max=12), App()
@@ -50,6 +52,7 @@ def test_6_10_the_limit_of_attempts_is_that_of_the_service(database_url, token):
         assert (problem["status"], problem["field"], problem["limit"]) == (422, "max_attempts", 12)
 
 
+@pytest.mark.slow
 def test_2_8_a_timedelta_goes_through_the_service(queue, remote, clock):
     minute = timedelta(minutes=1)
     task_id = remote.send("default", {}, delay=minute, expires_in=10 * minute).task_id

@@ -145,6 +145,7 @@ def test_errors_are_those_of_the_contract(remote, api, monkeypatch):
             Queue.open(api.url)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_message_id_that_is_the_id_of_another_task(remote):
     """The id of a task comes first, as in the database."""

@@ -4,6 +4,8 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from recovery import errors
 
 PROGRAM = """
@@ -18,6 +20,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_errors_keep_their_texts_and_the_command_starts():
     """The default text is used if an error is raised without one, or if its own could quote the database."""
     process = subprocess.run(

@@ -26,6 +26,7 @@ AUTOCOMMIT = [
 ]
 
 
+@pytest.mark.slow
 @each(ENGINES)
 def test_9_1_in_the_callers_transaction(empty_url, database_url, driver, options):
     """The caller's rollback takes the tables back, and its commit keeps them."""
@@ -76,6 +77,7 @@ def test_9_1_in_memory(backend):
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("backend", "driver"), [("sqlite", "sqlite+aiosqlite"), ("postgresql", "postgresql+asyncpg")], indirect=["backend"]
 )
@@ -94,6 +96,7 @@ def test_9_1_under_asyncio(empty_url, driver):
         check_rows(queue, "2c0ea14", told)
 
 
+@pytest.mark.slow
 def test_9_1_the_callers_settings_stay(backend, empty_url):
     """The conversion of 905cba8 changes the most."""
     told = samples.load("905cba8", empty_url)

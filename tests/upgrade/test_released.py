@@ -64,6 +64,7 @@ def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, pre
         assert (fences["running"], fences["later"], fences["new"]) == (2, 2, 1)
 
 
+@pytest.mark.slow
 def test_9_1_the_history_of_905cba8(empty_url):
     """Every state change of the old journal is in a timeline. The upgrade reports its progress."""
     told = samples.load("905cba8", empty_url)
@@ -95,6 +96,7 @@ def test_9_1_a_raised_fence_floor_and_the_other_0001(empty_url):
         assert [claim.fence for claim in [*queue.claim_batch("w", 20), queue.claim_reply("d")]] == [51] * 6
 
 
+@pytest.mark.slow
 def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
     """905cba8 never deleted anything, so its users get the whole retention to choose one."""
     samples.load("905cba8", empty_url)
@@ -145,6 +147,7 @@ def test_9_1_a_view_of_the_old_tables(empty_url):
     assert catalog_of(empty_url) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_ours", [True, False])
 def test_the_default_database_of_905cba8(tmp_path, monkeypatch, is_ours):
     """Without a URL, a command mentions ./recovery.db if that is one of ours, and leaves it alone."""
@@ -208,6 +211,7 @@ def test_9_1_killed_at_ten_random_moments(backend, new_database):
         assert contents(url) == new
 
 
+@pytest.mark.slow
 def test_9_1_the_sample_of_688dd75(empty_url, database_url):
     """Its suspended request goes on without repeating a step."""
     told, ran = samples.load("688dd75", empty_url), []
@@ -229,6 +233,7 @@ def test_9_1_the_sample_of_688dd75(empty_url, database_url):
         assert (ran, [each.name for each in (*queue.schedules(), *queue.webhooks())]) == (["c"], ["nightly", "pulls"])
 
 
+@pytest.mark.slow
 def test_9_1_the_sample_of_97fd088(empty_url, database_url):
     """Its open approval can still be given. The request keeps its title, its cost and its named steps."""
     told, ran, app = samples.load("97fd088", empty_url), [], recovery.App()
@@ -255,6 +260,7 @@ def test_9_1_the_sample_of_97fd088(empty_url, database_url):
         assert (post.result, post.title, post.cost_usd, ran) == ("ABOUT TEA", "A post", 0.25, ["publish"])
 
 
+@pytest.mark.slow
 def test_9_1_the_sample_of_97339b4(empty_url, database_url):
     """Its wait gets its event, its stored event is found, and its limit and its debounce hold."""
     told, app = samples.load("97339b4", empty_url), recovery.App()
@@ -274,6 +280,7 @@ def test_9_1_the_sample_of_97339b4(empty_url, database_url):
         assert [claim.payload for claim in queue.claim_batch("worker", 5, ["index"])] == [{"n": 2}]
 
 
+@pytest.mark.slow
 def test_9_1_the_sample_of_9c4868f(empty_url, database_url):
     """Its failed task keeps its traceback."""
     told = samples.load("9c4868f", empty_url)

@@ -26,6 +26,7 @@ def do_a_task(queue):
     assert queue.explain(task_id).task.result == 42
 
 
+@pytest.mark.slow
 def test_9_2_an_additive_revision_of_a_newer_release(engine, database_url):
     """A process goes on although every table has a new column. It can also restart, and call `migrate` first."""
     with Queue.open(database_url, principal="me") as running:

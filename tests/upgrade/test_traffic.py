@@ -53,6 +53,7 @@ def wait_for_waiters(url, count):
         wait_for(lambda: observer.execute(query).fetchone()[0] >= count)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statements", [SEND, CLAIM, DELIVER], ids=["send", "claim", "deliver"])
 @pytest.mark.parametrize("way", ["migrate", "sql"])
 def test_9_1_an_upgrade_in_the_middle_of_a_transaction(empty_url, pool, statements, way):

@@ -355,6 +355,7 @@ def test_4_36_records_under_numeric_keys_are_not_mixed_up():
     assert message.payload["changes"] == {"9": {"price": 5, "stock": 2}, "10": {"price": 7}}
 
 
+@pytest.mark.slow
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):
     app = App(defaults={"keep": "1h"})
     app.task(name="clean_up", every="90s")(lambda: None)

@@ -69,6 +69,7 @@ def start_once(request, queue, engine):
     return start
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cron", [None, "@daily"])
 def test_13_10_a_live_worker_restores_its_schedule_and_loses_no_time(queue, clock, start_once, cron):
     worker = started(queue, code(cron=EACH_MINUTE))
@@ -78,6 +79,7 @@ def test_13_10_a_live_worker_restores_its_schedule_and_loses_no_time(queue, cloc
     assert (fired(queue), stored(queue)) == (["01:01", "01:02", "01:03"], [(NAME, EACH_MINUTE, None)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crons", [[None], ["@daily"], [None, "@daily"]])
 def test_13_10_the_pause_is_restored_too(queue, clock, start_once, crons):
     """Even one that no worker has seen yet."""
@@ -102,6 +104,7 @@ def test_13_10_a_restored_schedule_waits_for_its_open_task(queue, clock, start_o
     assert (fired(queue), queue.schedules()[0].skipped) == (["01:01"], 1)
 
 
+@pytest.mark.slow
 def test_13_10_a_removed_cron_ends_with_its_last_worker(queue, clock):
     old = started(queue, code(cron=EACH_MINUTE))
     new = started(queue, code())
@@ -143,6 +146,7 @@ def test_13_10_workers_that_race_neither_lose_nor_double_a_time(queue, clock, ca
     assert "cannot be stored" not in caplog.text
 
 
+@pytest.mark.slow
 def test_13_11_a_rename_keeps_the_pause_and_so_does_a_rollback(queue, clock):
     old = started(queue, code(cron=EACH_MINUTE))
     queue.pause_schedule(NAME)

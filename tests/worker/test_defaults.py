@@ -42,6 +42,7 @@ def attention(queue):
     return {concern.kind: concern.count for concern in queue.overview().attention}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_successes", [True, False])
 def test_4_17_the_retries_of_bad_records_pause_nothing(open_queue, caplog, has_successes):
     """Their second attempts come one after the other. Without a success in between, that is an outage."""
@@ -62,6 +63,7 @@ def test_4_16_a_pause_of_no_time_does_not_spin(queue, caplog):
     assert "for 1 s" in caplog.text
 
 
+@pytest.mark.slow
 def test_4_28_hooks_have_a_time_of_their_own(queue, way, clock, caplog):
     """The handler's timeout is long past when the first hook ends. The second one outlasts its 60 seconds."""
     seen = []
@@ -100,6 +102,7 @@ def test_4_28_hooks_have_a_time_of_their_own(queue, way, clock, caplog):
     assert "still running" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_token", [False, True])
 def test_17_2_a_cancel_reaches_a_limited_queue_before_the_next_renewal(open_queue, request, has_token):
     queue, began = open_queue(principal="shop", lease_seconds=600, clock=None), threading.Event()
@@ -190,6 +193,7 @@ def test_4_21_a_forbidden_field_or_an_unknown_member_is_left_to_a_newer_worker(q
         assert "c4n4ry" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", [False, True])
 def test_13_9_cron_takes_the_options_of_a_schedule_and_skipping_needs_attention(queue, clock, overlap):
     app, runs = App(), []
@@ -218,6 +222,7 @@ def test_13_9_wrong_options_of_cron_are_refused(options):
         App().task(lambda: None, name="poll", **options)
 
 
+@pytest.mark.slow
 def test_11_6_once_takes_every_result_and_a_call_every_function(queue):
     """`run_request` also waits out the rate of the calls."""
     app = App()

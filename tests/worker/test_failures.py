@@ -36,6 +36,7 @@ def failures_of(app):
     return failures
 
 
+@pytest.mark.slow
 def test_4_16_retry_uses_an_attempt_and_sets_the_wait(shop, way, clock, capsys):
     failures = failures_of(way.app)
 

@@ -50,6 +50,7 @@ def test_4_27_the_senders_attempts_count_even_if_they_are_the_default(shop):
     assert [task.attempts for task in sent(shop)] == [3, 3, 3]
 
 
+@pytest.mark.slow
 def test_4_27_holds_for_each_way_to_send(shop, clock):
     app = App()
     failing_charge(app.task, 1)
@@ -106,6 +107,7 @@ def test_4_19_a_wrong_default_is_refused_at_once(option, value):
         App().task(**{option: value})
 
 
+@pytest.mark.slow
 def test_4_21_an_unknown_parameter_is_put_off(shop, way, clock, caplog):
     way.task(name="export")(lambda user_id: "old")
     new = App()

@@ -151,6 +151,7 @@ def test_4_20_a_payload_that_does_not_fit_fails_at_once(queue, app, payload, tex
     assert text in task.reason
 
 
+@pytest.mark.slow
 def test_4_19_each_function_has_its_own_limits(queue, app, clock):
     seen = []
 
@@ -180,6 +181,7 @@ def test_4_19_each_function_has_its_own_limits(queue, app, clock):
     assert seen == [("flaky", 1, False), ("flaky", 1, True), ("flaky", 1, False)]
 
 
+@pytest.mark.slow
 def test_4_19_a_function_takes_steps(queue, open_queue, app):
     double = app.task(lambda n: 2 * n, name="double")
 
@@ -197,6 +199,7 @@ def test_4_19_a_function_takes_steps(queue, open_queue, app):
         Worker(open_queue(), app)
 
 
+@pytest.mark.slow
 def test_4_21_an_unknown_name_is_put_off_at_no_cost(queue, app, clock):
     """Also with one attempt. It needs attention until a worker knows the name, here as an alias."""
     app.task(lambda: "other", name="other")

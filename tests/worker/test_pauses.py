@@ -139,6 +139,7 @@ def test_4_17_runs_of_bad_records_and_outages(shop, clock, start, kind, workers,
     assert max(billing.first_started_at[task.task_id] - task.received_at for task in sent(shop)) <= TICK_SECONDS
 
 
+@pytest.mark.slow
 @both_kinds
 def test_4_17_a_retry_that_is_put_off_keeps_its_error_until_unpause_frees_it(shop, start, kind):
     billing = Billing(shop, kind)
@@ -178,6 +179,7 @@ def test_4_16_unpause_ends_a_postponement_whose_message_is_not_logged(shop, star
     assert shop.count_tasks(state="done") == 3
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
     billing = Billing(shop)
@@ -214,6 +216,7 @@ def test_4_17_after_unpause_all_retries_run_even_if_they_fail(shop, start):
     assert {task.attempts for task in sent(shop)} == {2}
 
 
+@pytest.mark.slow
 def test_4_17_unpausing_a_mended_function_does_not_use_up_anothers_retries(shop, start):
     billing = Billing(shop)
     templates = {}
@@ -229,6 +232,7 @@ def test_4_17_unpausing_a_mended_function_does_not_use_up_anothers_retries(shop,
     assert sum(task.attempts for task in shop.tasks(function="bill")) == 20 + 5
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_the_next_trial_of_a_large_pause_is_within_a_minute(shop, start, monkeypatch):
     monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
@@ -239,6 +243,7 @@ def test_4_17_the_next_trial_of_a_large_pause_is_within_a_minute(shop, start, mo
     assert "next trial in 40 s" in pause.sentence
 
 
+@pytest.mark.slow
 def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, monkeypatch):
     monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
     billing = Billing(shop)
@@ -299,6 +304,7 @@ def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):
     assert shop.task(healthy).state == "done"
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_a_pause_lets_no_retry_expire(shop, start):
     billing = Billing(shop)
@@ -357,6 +363,7 @@ def test_4_17_a_workflow_that_passes_a_step_and_waits_breaks_a_run_of_failures(s
     assert "in a row" not in caplog.text
 
 
+@pytest.mark.slow
 def test_4_17_a_trial_that_passes_its_step_and_waits_ends_the_pause(shop, start, caplog):
     billing = Billing(shop)
     billing.error = ConnectionError

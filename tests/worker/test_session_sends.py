@@ -39,6 +39,7 @@ def run(shop, *messages):
     return [shop.queue.task(ack.task_id) for ack in acks]
 
 
+@pytest.mark.slow
 def test_4_33_every_way_of_sending_joins(shop, database_url, caplog):
     mail = mail_of(shop.app)
     mail_of_other = mail_of(App(url=database_url, principal="post"))
@@ -91,6 +92,7 @@ def test_4_31_an_app_on_another_database_sends_to_its_own(shop, new_migrated):
     assert mails(shop.queue) == []
 
 
+@pytest.mark.slow
 @plain
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_4_33_a_forked_child_cannot_send(shop):
@@ -287,6 +289,7 @@ def test_9_16_a_test_in_a_transaction_sees_what_production_would(shop):
     assert shop.points() == []
 
 
+@pytest.mark.slow
 @only_postgresql
 @plain
 def test_4_33_an_app_with_its_own_schema_joins(shop, database_url):

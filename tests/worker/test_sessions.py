@@ -20,6 +20,7 @@ from tests.worker.shop import Base, Point, plain
 from tests.worker.shop import shop as shop
 
 
+@pytest.mark.slow
 def test_4_26_changes_messages_result_and_reply_are_committed_together(shop, caplog):
     @shop.task(claim=True)
     def reward(session, claim, order_id: int):
@@ -463,6 +464,7 @@ def test_4_26_a_dead_connection_in_the_pool_costs_no_attempt(shop, engine):
     assert shop.points() == [1, 2]
 
 
+@pytest.mark.slow
 def test_12_10_a_unique_task_sends_its_next_run_through_its_session(shop):
     @shop.task()
     def poll(session, page: int):

@@ -86,6 +86,7 @@ def test_a_refusal_names_the_true_cause(command):
     assert command.counts().received == 1
 
 
+@pytest.mark.slow
 def test_a_batch_keeps_exactly_the_messages_before_a_refusal(command):
     lines = [line(f"m-{number}") for number in range(3100)]
     lines[0], lines[3050] = '{"payload": {}}', line("m-7", payload={})

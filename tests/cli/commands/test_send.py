@@ -44,6 +44,7 @@ def test_a_refused_line_ends_the_command(command, refused, reason):
     assert command.counts().received == 1
 
 
+@pytest.mark.slow
 def test_a_message_is_stored_before_the_next_is_read(command):
     """A program that sends line by line gets each answer at once. Ctrl-C ends the command with 130."""
     process = command.start("send", "--as", "agent-a", "--json")

@@ -36,6 +36,7 @@ def test_a_handler_returns_the_result(command):
     assert command.work("ok") == type(ran)(0, "", "")
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(
     ("function", "state", "printed", "kept"),

@@ -72,6 +72,7 @@ def test_14_15_each_question_is_posted_once_to_its_person(firm, open_queue, new_
     assert [reply.task_id for reply in firm.replies()] == [late]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behind_proxy", [False, True])
 def test_14_16_a_question_arrives_after_its_receiver_was_away_for_an_hour(firm, clock, new_site, behind_proxy):
     site, question = new_site(), asked(firm)
@@ -88,6 +89,7 @@ def test_14_16_a_question_arrives_after_its_receiver_was_away_for_an_hour(firm, 
     assert (delivered(site), attention(firm)) == ([question.task_id], {"questions": 1})
 
 
+@pytest.mark.slow
 def test_14_16_a_question_that_has_ended_meanwhile_is_not_sent(firm, clock, new_site):
     """Answered, cancelled or past its deadline. A retry asks again, and that is sent."""
     site = new_site()
@@ -107,6 +109,7 @@ def test_14_16_a_question_that_has_ended_meanwhile_is_not_sent(firm, clock, new_
     assert delivered(site) == [question.task_id for question in firm.questions()] != []
 
 
+@pytest.mark.slow
 def test_14_16_a_dead_notice_needs_attention_while_its_question_is_open(firm, new_site):
     site, first, second = new_site().listen((410, {}), (410, {})), asked(firm), asked(firm)
     dispatcher = to_boss(firm, site)
@@ -124,6 +127,7 @@ def test_14_16_a_dead_notice_needs_attention_while_its_question_is_open(firm, ne
     assert changes == ["pending", "sending", "dead", "pending", "sending", "sent"]
 
 
+@pytest.mark.slow
 def test_8_14_questions_that_no_dispatcher_takes_any_more_need_attention(firm, clock, new_site):
     asked(firm, expires_in=MONTH_SECONDS)
     clock.advance(300)
@@ -152,6 +156,7 @@ def test_14_16_a_notice_outlives_its_dispatcher_and_a_restore(firm, clock, new_s
         firm.runtime.settle_notice(lost, delivered=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_left", [False, True])
 def test_14_16_the_same_question_after_a_purge_is_posted_again(firm, clock, engine, new_site, is_left):
     """Also if the purge was that of 688dd75, which leaves the notice. SQLite gives the same numbers again."""
@@ -172,6 +177,7 @@ def test_14_16_the_same_question_after_a_purge_is_posted_again(firm, clock, engi
     assert delivered(site) == [question.task_id] * 2
 
 
+@pytest.mark.slow
 def test_14_15_dispatchers_side_by_side_post_each_question_once(firm, open_queue):
     class Chat(list):
         def accept(self, notice_id, payload):
@@ -185,6 +191,7 @@ def test_14_15_dispatchers_side_by_side_post_each_question_once(firm, open_queue
     assert sorted(chat) == sorted(f"question:{question.task_id}" for question in questions)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("operates", "titles"), [(True, ["Mine", "Fix the cart."]), (False, ["Mine", None])])
 def test_14_15_a_token_gets_the_title_of_a_request_that_it_may_read(
     api, firm, open_queue, new_site, monkeypatch, operates, titles
