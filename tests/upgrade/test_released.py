@@ -176,7 +176,7 @@ def contents(url):
     return catalog_of(url), {name: {tuple(row) for row in rows[name] if "upgrade" not in row} for name in names}
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="soaks")
 def test_9_1_killed_at_ten_random_moments(backend, new_database):
     """The database is the old one or the new one, row by row, and the next upgrade succeeds."""
     original = new_database()
