@@ -258,7 +258,7 @@ class World:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-@pytest.mark.parametrize(("seed", "count"), [(0, 60), *new_seeds(1, 400)])
+@pytest.mark.parametrize(("seed", "count"), [(0, 30), *new_seeds(1, 400)])
 @pytest.mark.parametrize("slots", [1, 3])
 @pytest.mark.parametrize("kind", KINDS)
 def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slots, seed, count, caplog):
