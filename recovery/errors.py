@@ -222,7 +222,10 @@ class Misconfigured(RecoveryError, ValueError):
 
 
 class NoServiceError(Misconfigured):
-    """Something else answered at a service's URL. For a worker that has reached the service before, it is an outage."""
+    """The response came from another server, such as a proxy, or its certificate is not trusted.
+
+    A worker that has reached the service before treats this as an outage.
+    """
 
 
 class StatementFailed(RecoveryError):

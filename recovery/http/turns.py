@@ -1,4 +1,4 @@
-"""Limit how many requests store messages at once, so that those behind a locked key cannot occupy the whole service."""
+"""Limit concurrent sends, so that requests that wait for a locked key cannot use up the service's connections."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ QueueAndKey = tuple[str, str]
 
 
 class Turns:
-    """Makes requests wait for each other in memory, where they need neither a thread nor a connection."""
+    """Queues requests in the event loop, so that a waiting request holds no thread or database connection."""
 
     def __init__(self) -> None:
         self._keyed_stores = asyncio.Semaphore(STORES_MAX)

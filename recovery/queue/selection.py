@@ -32,7 +32,7 @@ The last pass finds the tasks that the others missed, because they changed their
 """
 
 
-def found(
+def matching_tasks(
     queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True, with_retried: bool = False
 ) -> Iterator[Task]:
     """Yield all tasks that match the filter. By default, the newest come first and retried tasks are omitted."""
@@ -43,7 +43,7 @@ def found(
 
 def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
     """Yield the tasks to show in a task list, newest first."""
-    return found(queue, wanted, after, with_retried=lists_retried(wanted))
+    return matching_tasks(queue, wanted, after, with_retried=lists_retried(wanted))
 
 
 def lists_retried(wanted: TaskFilter) -> bool:
@@ -60,7 +60,7 @@ def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, new
 
     Child tasks are left out, because they are retried with their workflow. So are those that `if_open` has dropped.
     """
-    tasks = found(queue, wanted, after, newest=newest)
+    tasks = matching_tasks(queue, wanted, after, newest=newest)
     return (task for task in tasks if task.caller is None and task.resolved_at is None and not _is_dropped(task))
 
 
@@ -78,7 +78,7 @@ def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
     seen = set()
     children = {}
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
-        for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):
+        for task in matching_tasks(queue, replace(wanted, state=state), newest=state != SUSPENDED):
             if task.caller is not None:
                 children[task.task_id] = task
             elif task.task_id not in seen:
@@ -95,6 +95,6 @@ def spares_started(wanted: TaskFilter) -> bool:
 
 def spared_task(queue: Queue, wanted: TaskFilter, task_id: str, listed_fence: int) -> Task | None:
     """Return an open task if a bulk cancellation must spare it, because it was claimed after it had been listed."""
-    # The state would not tell, because a workflow is pending again while it sleeps.
+    # Compare fences instead of states, because a workflow that has started is pending again while it sleeps.
     task = queue.task(task_id) if spares_started(wanted) else None
     return task if task is not None and task.ended_at is None and task.fence != listed_fence else None

@@ -22,7 +22,7 @@ from recovery.model.messages import Claim, Task
 from recovery.model.workflows.steps import DIFFERENCES, FIRST_STEP, Note, StepItem, step_title
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.queue import Queue, database_runtime
-from recovery.queue.selection import found
+from recovery.queue.selection import matching_tasks
 from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.runner import Runner, call_hooks
 from recovery.worker.execution.slots import Slots
@@ -134,7 +134,7 @@ def _open_tasks(queue: Queue, groups: Sequence[Slots]) -> Iterator[tuple[Slots, 
     for slots in groups:
         for name in slots.queues:
             for state in (states.SUSPENDED, states.PENDING, states.RUNNING, states.BLOCKED):
-                tasks = found(queue, TaskFilter(queue=name, state=state), newest=False)
+                tasks = matching_tasks(queue, TaskFilter(queue=name, state=state), newest=False)
                 yield from ((slots, task) for task in tasks if task.fence or task.retry_of)
 
 

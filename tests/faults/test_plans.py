@@ -62,9 +62,9 @@ def test_every_method_uses_its_indexes(backend, engine, clock, analysed):
     if analysed == "when full":
         analyse(engine)
     listen = {"sqlite": full_scans, "postgresql": rows_read}[backend]
-    with listen(engine) as found:
+    with listen(engine) as scans:
         call_everything(queue, "after")
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -75,9 +75,9 @@ def test_compiled_statements_use_their_indexes(engine, open_queue):
     analyse(engine)
     call_everything(queue, "before")
     fill(engine)
-    with rows_read(queue.engine) as found:
+    with rows_read(queue.engine) as scans:
         call_everything(queue, "after")
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -94,11 +94,11 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
     last = queue.claim("w")
     sa.event.listen(engine, "commit", lambda _: run_script(database_url, f"ANALYZE {analysed}"), once=True)
     fill(engine)
-    with rows_read(engine) as found:
+    with rows_read(engine) as scans:
         queue.finish_batch([(claim, 1) for claim in claims])
         queue.runtime.exchange(Exchange("w", [Update(last, Action.FINISH)], numbers={last.task_id: 9}))
         queue.reconcile()
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -114,10 +114,10 @@ def test_9_20_a_batch_arrives_in_a_table_that_was_analysed_without_open_tasks(en
     queue = Queue(engine, **SETTINGS, clock=clock)
     queue.limit("default", running=20)
     queue.receive_all([envelope(str(number)) for number in range(2000)], AUTH)
-    with rows_read(engine) as found:
+    with rows_read(engine) as scans:
         queue.finish(queue.claim("w"), 1)
         queue.finish(queue.claim("w", ["default", "other"]), 1)
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -129,10 +129,10 @@ def test_9_20_purging_a_request_reads_only_its_tasks(engine, database_url, clock
     fill(engine)
     run_script(database_url, "DELETE FROM outbox WHERE number > 2; DELETE FROM tasks WHERE number > 2;")
     clock.advance(100 * 86400)
-    with rows_read(engine) as found:
+    with rows_read(engine) as scans:
         queue.purge()
     assert not queue.tasks()
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -151,10 +151,10 @@ def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, anal
     )
     if analysed == "when full":
         analyse(engine)
-    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as scans:
         queue.receive(envelope("skipped", key="k", if_open="skip"), AUTH)
         queue.finish(queue.claim("w"), 1)
-    assert (bool(found), queue.task("task 1005000").state) == (False, "pending")
+    assert (bool(scans), queue.task("task 1005000").state) == (False, "pending")
 
 
 @pytest.mark.slow
@@ -192,9 +192,9 @@ def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url,
     queue.receive(envelope("late", deadline=1), AUTH)
     if backend == "postgresql":
         analyse(engine)
-    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as scans:
         assert [concern.kind for concern in queue.overview().attention] == ["expired"]
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow
@@ -219,13 +219,13 @@ def test_14_15_notices_and_schedules_read_no_finished_work(backend, engine, data
     queue.fire_schedules()
     run_claimable(queue, lambda payload, task: task.ask("boss", "Go?"), queues=["request"])
     clock.advance(300)
-    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as scans:
         queue.fire_schedules()
         assert attention(queue) == {"questions": 1, "notices_stalled": 1, "schedules_asking": 1}
         chat = SimpleNamespace(accept=lambda notice_id, _: Receipt("stored", notice_id, duplicate=False))
         Dispatcher(queue, chat, recipients=["boss"], questions=True).run(drain=True)
         assert queue.explain(queue.schedules()[0].question).notice.state == "sent"
-    assert not found
+    assert not scans
 
 
 @pytest.mark.slow

@@ -53,7 +53,7 @@ def plain(claim):
 def order(session):
     plain.using(key="ann").send()
     has_sent.set()
-    time.sleep(600)
+    time.sleep(600)  # Until it is killed.
 """
 PLAIN = {"recovery:function": "plain"}
 

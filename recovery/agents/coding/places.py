@@ -493,7 +493,7 @@ def checked_repository(path: str) -> Path:
 
 
 def warn_of_ignored_setup(repository: Path, named_folder: str) -> None:
-    """Warn if an agent in a worktree would have other settings than one that the user starts in `named_folder`."""
+    """Warn about agent settings that do not apply in a worktree: those in a subfolder, and uncommitted ones."""
     if not repository.samefile(named_folder):
         logger.warning(
             "Warning: The agent and the check run at the top of the repository, so the agent's settings in %s do not "

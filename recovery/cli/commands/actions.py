@@ -35,7 +35,7 @@ from recovery.model.labels import quoted_label
 from recovery.model.states import CANCELLED, DEAD
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
-from recovery.queue.selection import RETRY_BATCH, found, spared_task, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, matching_tasks, spared_task, to_cancel, to_retry
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
@@ -214,7 +214,7 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
     """Return `{task_id: display name}` for the tasks that match a filter and can be retried."""
     names = labels_of(to_retry(queue, wanted))
     # A workflow's child tasks and questions are retried through the workflow, so print a hint if only they match.
-    if not names and (call := next((task for task in found(queue, wanted) if task.caller), None)):
+    if not names and (call := next((task for task in matching_tasks(queue, wanted) if task.caller), None)):
         command = suggested("show", str(call.caller)[:ID_CHARACTERS])
         print(
             f"Only calls and questions match. Retry their callers instead. For an example, see: {command}",

@@ -94,14 +94,16 @@ async def act(site: Site, request: Request, access: Access) -> Response:
         if action == "cancel":
             fields["changed"] += await call(_cancel, queue, wanted, fences, actor(access), fields.get("why"))
         elif fences:
-            await _change(site, action, list(fences), fields, access)
+            await _retry_or_resolve(site, action, list(fences), fields, access)
     except RateLimited:
         has_more = is_held = True
     values: dict[str, Any] = {"action": action, "fields": fields, "has_more": has_more, "counted_max": COUNTED_MAX}
     return await site.render("progress", request, access, wanted=filter_texts(request), is_held=is_held, **values)
 
 
-async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
+async def _retry_or_resolve(
+    site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access
+) -> None:
     """Retry or resolve one batch of tasks. Record the progress in the form's `fields`."""
     call = site.service.call
     queue = site.service.queue
