@@ -227,6 +227,8 @@ class NoServiceError(Misconfigured):
     A worker that has reached the service before treats this as an outage.
     """
 
+    default_text = "The response did not come from a recovery service. Check the service's URL."
+
 
 class StatementFailed(RecoveryError):
     """A statement failed for a reason that no other class covers. Nothing was changed. See the error's `__cause__`."""
