@@ -556,7 +556,8 @@ def random_turn(rng, names):
 
 
 def is_in_a_commit(repository, name):
-    return git(repository, "log", "--all", "--format=%H", "--", f"*{name}") != ""
+    """Search the reflog too, because the agent's own `git submodule update` can leave its commit on no branch."""
+    return git(repository, "log", "--all", "--reflog", "--format=%H", "--", f"*{name}") != ""
 
 
 @pytest.mark.parametrize(
