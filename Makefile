@@ -66,7 +66,8 @@ demo: $(BASE) ## watch a message survive a killed worker, a late result and a lo
 PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 OR_NONE = $(if $(TESTS),|| [ $$? = 5 ])
-PARTS := repeats versions tortures soaks faults benchmarks web
+# The soaks come first: they take new seeds, so they are the most likely to fail.
+PARTS := soaks repeats versions tortures faults benchmarks web
 .PHONY: $(PARTS:%=release-check-%)
 # Make runs the parts one after the other even with -j: each needs the whole machine.
 .NOTPARALLEL:

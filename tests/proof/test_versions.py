@@ -29,6 +29,8 @@ OTHER_EXTRAS = (
 )
 # Whoever has an old Typer has an old Click with it.
 OLDEST = [*PROJECT["dependencies"], *EXTRAS["postgres"], "click<8.2"]
+NEWEST = ("3.14", "18", "all", ["flask-sqlalchemy", "freezegun", "gevent", "pydantic-ai-slim", "sqlmodel"])
+# Each test process starts with two consecutive combinations. The long ones are kept apart, to run side by side.
 COMBINATIONS = {
     "oldest": ("3.11", "14", "postgres,sqlite,http,mcp,pydantic", OLDEST, (*CORE, *ALEMBIC, *COMMAND)),
     "oldest-extras": (
@@ -38,18 +40,13 @@ COMBINATIONS = {
         [name for extra in ("async", "http", "metrics", "otel", "pydantic") for name in EXTRAS[extra]],
         (*ASYNC_ENGINES, *OTHER_EXTRAS),
     ),
+    "newest": (*NEWEST, (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py")),
     # An application may hold Typer back, but not Click.
     **{
         f"typer-0.16-{click}": ("3.11", "14", "postgres", ["typer==0.16.0", click], ("tests/cli/test_help.py",))
         for click in ("click==8.2.1", "click")
     },
-    "newest": (
-        "3.14",
-        "18",
-        "all",
-        ["flask-sqlalchemy", "freezegun", "gevent", "pydantic-ai-slim", "sqlmodel"],
-        (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py", "tests/worker"),
-    ),
+    "newest-worker": (*NEWEST, ["tests/worker"]),
 }
 TOOLS = ("pytest", "pytest-timeout", "psutil", "hypothesis")
 TOOLS += ("aiosqlite", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psycopg2-binary")
