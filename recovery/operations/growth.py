@@ -110,7 +110,9 @@ class History:
         patience = GAP_FACTOR * max(later - earlier for earlier, later in pairwise(highs))
         has_lasted = last - first >= max(patience, GROWTH_STEPS_MIN) + self.rounding_steps
         steps_since = self.steps - 1 - last
-        has_stopped = steps_since > max(patience, MINUTE_STEPS) or sizes[-1] < min(sizes[middle:last])
+        # Counts that come from a sample fluctuate more, so a growing backlog can look level for a minute.
+        patience_min = 2 * MINUTE_STEPS if self.is_estimate else MINUTE_STEPS
+        has_stopped = steps_since > max(patience, patience_min) or sizes[-1] < min(sizes[middle:last])
         if has_stopped or not has_lasted:
             return None
         for earlier, later in ((first, middle), (middle, last)):
