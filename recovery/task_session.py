@@ -28,7 +28,7 @@ from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.joining import SessionLock, is_async
 from recovery.queue.methods import Methods, before_own_send
 from recovery.queue.places import engine_in_use, is_same_place
-from recovery.storage.log import warn_once
+from recovery.storage.log import warn_once, warn_once_in_child
 from recovery.storage.sessions import Bind, session_of
 from recovery.storage.transactions import Transactions
 
@@ -264,7 +264,7 @@ class TaskSession:
 
     def _check_usable(self) -> None:
         if os.getpid() != self._process_id:
-            self._refuse(IN_A_FORK)
+            self._refuse(IN_A_FORK, warn_once_in_child)
         if self._has_failed:
             self._refuse(HAS_FAILED)
         for session in self._guard.sessions():
@@ -272,11 +272,11 @@ class TaskSession:
             if savepoint in self._savepoints and savepoint not in _own_savepoints.get():
                 self._refuse(FOREIGN_SAVEPOINT)
 
-    def _refuse(self, reason: str) -> NoReturn:
-        """Log the given reason as a warning, and raise it as Misconfigured."""
+    def _refuse(self, reason: str, warn: Callable[[str], None] = warn_once) -> NoReturn:
+        """Report the given reason as a warning, and raise it as Misconfigured."""
         sentence = reason.format(name=self.name)
         # Warn too, because an exception in a thread pool or a background task may go unnoticed.
-        warn_once(sentence)
+        warn(sentence)
         raise Misconfigured(sentence)
 
     def _check_own_send(self, transactions: Transactions) -> None:

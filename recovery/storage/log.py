@@ -1,6 +1,9 @@
 """The library's loggers. Unless a program configures logging, their warnings go to standard error."""
 
 import logging
+import os
+import sys
+from contextlib import suppress
 from functools import cache
 from typing import Final
 
@@ -23,3 +26,11 @@ logger: Final = always_enabled_logger("recovery")
 def warn_once(sentence: str) -> None:
     """Log a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
     logger.warning("Warning: %s", sentence)
+
+
+@cache
+def warn_once_in_child(sentence: str) -> None:
+    """Print a warning to standard error, once, from a process that a task function has forked."""
+    # Logging could hang: if another thread was writing during the fork, that file's buffer stays locked in the child.
+    with suppress(AttributeError, OSError, ValueError):  # Standard error may be missing or closed.
+        os.write(sys.stderr.fileno(), f"Warning: {sentence}\n".encode())

@@ -95,13 +95,15 @@ def test_4_31_an_app_on_another_database_sends_to_its_own(shop, new_migrated):
 @pytest.mark.slow
 @plain
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_4_33_a_forked_child_cannot_send(shop):
+def test_4_33_a_forked_child_cannot_send(shop, caplog, capfd):
     mail = mail_of(shop.app)
 
     def send_in_child(session):
+        caplog.clear()
         for send in (lambda: mail.send("ada"), lambda: mail.on(session).send("ada")):
             with pytest.raises(Misconfigured, match=r"forked process.*own_transaction"):
                 send()
+        assert not caplog.records, "logging can hang if another thread was logging during the fork"
         mail.using(own_transaction=True).send("bob")
 
     @shop.task()
@@ -113,6 +115,7 @@ def test_4_33_a_forked_child_cannot_send(shop):
 
     assert run(shop, confirm.message())[0].result == 0
     assert mails(shop.queue) == ["bob"]
+    assert capfd.readouterr().err.count("A forked process cannot send") == 1
 
 
 @coroutines

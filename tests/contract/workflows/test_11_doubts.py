@@ -4,6 +4,7 @@ import contextlib
 import contextvars
 import functools
 import itertools
+import multiprocessing
 import random
 import sqlite3
 import threading
@@ -328,6 +329,20 @@ def test_16_1_a_cost_is_counted_or_warned_of(queue, way, caplog):
     assert queue.task(request).cost_usd == 2 + is_alone
     assert ("A cost of $1.00" in caplog.text) == (not is_alone)
     assert "A cost of $4.00 belongs to no running task" in caplog.text
+
+
+@on_sqlite
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_16_1_a_forked_child_prints_a_warning_about_its_cost(queue, way, capfd):
+    @way.task()
+    def summarise():
+        child = multiprocessing.get_context("fork").Process(target=report_cost, args=[1])
+        child.start()
+        child.join()
+
+    queue.send(summarise.message())
+    run_claimable(queue, way.app)
+    assert "A cost of $1.00 belongs to no running task" in capfd.readouterr().err
 
 
 @on_sqlite
