@@ -41,6 +41,11 @@ LONGEST = (
     "test_page.py",
     "test_docs.py",
     "test_waiting.py",
+    "test_sessions.py",
+    "test_commits.py",
+    "test_growth.py",
+    "test_8_known_truth.py",
+    "test_8_keep.py",
 )
 
 

@@ -563,8 +563,8 @@ def is_in_a_commit(repository, name):
 @pytest.mark.parametrize(
     "seed",
     [
-        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8)),
-        *(pytest.param(seed, marks=pytest.mark.release(part="soaks")) for seed in range(8, 60)),
+        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3)),
+        *(pytest.param(seed, marks=pytest.mark.release(part="soaks")) for seed in range(3, 60)),
     ],
 )
 def test_15_21_a_done_commit_passes_or_its_worktree_is_kept_and_no_file_is_lost(shop, seed):

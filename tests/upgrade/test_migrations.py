@@ -60,7 +60,8 @@ def test_9_1_many_processes_at_once(engine, empty_url, migrated_catalog):
 
 
 @pytest.mark.slow
-def test_9_1_killed_at_any_statement(engine, empty_url, migrated_catalog):
+@pytest.mark.parametrize("stride", [10, pytest.param(1, marks=pytest.mark.release(part="soaks"))])
+def test_9_1_killed_at_any_statement(engine, empty_url, migrated_catalog, stride):
     """A process that is killed leaves nothing behind, and the next one succeeds."""
     empty = catalog(engine)
 
@@ -75,7 +76,7 @@ def test_9_1_killed_at_any_statement(engine, empty_url, migrated_catalog):
         sa.event.listen(sa.Engine, "commit", die)
         migrate(empty_url)
 
-    for statement in itertools.count():
+    for statement in itertools.count(step=stride):
         if exit_code(fork(partial(migrate_and_die, statement))) == 0:
             break
         assert catalog(engine) == empty

@@ -16,6 +16,8 @@ from tests.plugins.sites import SECRET, Site
 from tests.plugins.steps import Bank, app_of, attention, payroll
 
 pytestmark = pytest.mark.slow
+beside_688dd75 = pytest.mark.release(part="versions")
+"""Marks the tests in which both releases run side by side. Those of stored data also run in CI."""
 OLD_FIRM = """
 import recovery
 assert not hasattr(recovery.Queue, "resolve")
@@ -76,6 +78,7 @@ def test_11_24_a_request_of_688dd75_goes_on(released, has_names):
         assert attention(queue) == ({"steps_differ": 1} if has_names else {})
 
 
+@beside_688dd75
 def test_9_2_workers_of_both_releases_take_turns(released):
     migrate(released.url)
     app = new_firm(has_names=False)
@@ -91,6 +94,7 @@ def test_9_2_workers_of_both_releases_take_turns(released):
         assert (queue.task(task_id).result, attention(queue)) == (RESULT, {})
 
 
+@beside_688dd75
 def test_11_21_a_worker_of_688dd75_leaves_kept_steps_alone(released):
     """It fails the retry at its first step, and passes its key on."""
     migrate(released.url)
@@ -113,6 +117,7 @@ def test_11_21_a_worker_of_688dd75_leaves_kept_steps_alone(released):
 
 
 @pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
+@beside_688dd75
 def test_6_11_a_new_worker_uses_the_service_of_688dd75(released):
     """Unnamed steps work. For a name, it says what to do."""
     token = released.run(
@@ -134,6 +139,7 @@ def test_6_11_a_new_worker_uses_the_service_of_688dd75(released):
             Worker(queue, plan, approval="boss")
 
 
+@beside_688dd75
 def test_11_30_a_task_that_waits_for_approval_meets_688dd75(released):
     """Its worker is not bound, but gets no task that waits or was refused. A no that it has stored counts."""
     migrate(released.url)
@@ -176,6 +182,7 @@ def test_14_15_a_question_of_688dd75_gets_its_notice_and_a_comment(released, mon
         assert (notice["question"], queue.explain("r").task.result) == ("Go?", RESULT)
 
 
+@beside_688dd75
 def test_16_4_a_worker_of_688dd75_ignores_a_budget_which_still_covers_what_it_sends(released):
     migrate(released.url)
     with Queue.open(released.url, principal="firm") as queue:
