@@ -30,7 +30,7 @@ OTHER_EXTRAS = (
 # Whoever has an old Typer has an old Click with it.
 OLDEST = [*PROJECT["dependencies"], *EXTRAS["postgres"], "click<8.2"]
 NEWEST = ("3.14", "18", "all", ["flask-sqlalchemy", "freezegun", "gevent", "pydantic-ai-slim", "sqlmodel"])
-# Each test process starts with two consecutive combinations. The long ones are kept apart, to run side by side.
+# The order matters. xdist hands out the first tests in pairs, so two long ones in a row could share one process.
 COMBINATIONS = {
     "oldest": ("3.11", "14", "postgres,sqlite,http,mcp,pydantic", OLDEST, (*CORE, *ALEMBIC, *COMMAND)),
     "oldest-extras": (

@@ -17,7 +17,7 @@ from tests.plugins.steps import Bank, app_of, attention, payroll
 
 pytestmark = pytest.mark.slow
 beside_688dd75 = pytest.mark.release(part="versions")
-"""Marks the tests in which both releases run side by side. Those of stored data also run in CI."""
+"""Marks the tests that run both releases side by side. CI runs only the other tests, which check stored data."""
 OLD_FIRM = """
 import recovery
 assert not hasattr(recovery.Queue, "resolve")
