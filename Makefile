@@ -27,9 +27,10 @@ help: ## list the targets
 
 setup: $(STAMP) ## make .venv with all extras and tools; does nothing until pyproject.toml or the lock changes
 
+# Most modules of these packages are never imported, and compiling them all would take a minute.
 $(STAMP): $(BASE) requirements.lock
 	@echo "Installing requirements.lock into $(VENV)"
-	@$(BIN)/python -m pip install --quiet --require-hashes --no-deps -r requirements.lock
+	@$(BIN)/python -m pip install --quiet --require-hashes --no-deps --no-compile -r requirements.lock
 	@printf %s '$(CURDIR)' >$@
 
 # A working environment is kept and updated to match the lock file. Debian without python3-venv has the venv module but
@@ -67,7 +68,7 @@ PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 OR_NONE = $(if $(TESTS),|| [ $$? = 5 ])
 # The soaks come first: they take new seeds, so they are the most likely to fail.
-PARTS := soaks repeats versions tortures faults benchmarks web
+PARTS := soaks repeats versions tortures faults agents benchmarks web
 .PHONY: $(PARTS:%=release-check-%)
 # Make runs the parts one after the other even with -j: each needs the whole machine.
 .NOTPARALLEL:

@@ -22,6 +22,7 @@ pytest_plugins = [
     "tests.plugins.databases",
     "tests.plugins.leftovers",
     "tests.plugins.queues",
+    "tests.plugins.repeats",
     "tests.plugins.seeds",
     "tests.plugins.time_limits",
     "tests.plugins.ways",
@@ -46,6 +47,9 @@ LONGEST = (
     "test_growth.py",
     "test_8_known_truth.py",
     "test_8_keep.py",
+    "test_8_incidents.py",
+    "test_released_workers.py",
+    "test_work.py",
 )
 
 

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [repeats, versions, tortures, soaks, faults, benchmarks, web]
+        part: [repeats, versions, tortures, soaks, faults, agents, benchmarks, web]
     steps:
       - uses: actions/checkout@v4
         with:

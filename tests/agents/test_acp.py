@@ -14,7 +14,7 @@ from tests.plugins.agents import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
 AGENT = [sys.executable, "-S", str(ROOT / "tests/plugins/acp_agent.py")]
-slow = partial(pytest.param, marks=pytest.mark.slow)
+in_release = partial(pytest.param, marks=pytest.mark.release(part="agents"))
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def test_15_8_a_config_option_is_preferred_to_modes(queue, tmp_path):
     assert (chosen["configId"], chosen["value"], heard(tmp_path, "session/set_mode")) == ("rights", "code", [])
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(("quirk", "sessions"), [("", 1), ("terse", 2)])
 @on_sqlite
 def test_15_8_a_later_turn_has_the_mode_too(queue, tmp_path, quirk, sessions):
@@ -85,15 +85,15 @@ CODEX_FAILS = ["update", "session_info_update", {"_meta": {"codex": {"threadStat
     ("steps", "state", "attempts", "words"),
     [
         ([["say", "No."], ["stop", "refusal"]], "failed", 1, "has refused the task"),
-        slow([["say", "usage limit"], ["stop", "max_tokens"]], "pending", 1, "(max_tokens)"),
-        slow([["stop", "max_turn_requests"]], "pending", 1, "(max_turn_requests)"),
-        slow([["ask", "execute", "ls"], ["stop", "cancelled"]], "pending", 1, "--allow execute"),
-        slow([["stop", "tired"]], "failed", 1, "does not know ('tired')"),
-        slow([["error", -32603, "It broke"]], "pending", 1, "It broke"),
-        slow([["error", -32603, "API Error: 429"]], "pending", 0, "the limit of its account"),
-        slow([["error", -32603, "You've hit your session limit"]], "pending", 0, "the limit of its account"),
-        slow([CODEX_FAILS, ["say", "unexpected status 503"]], "pending", 0, "HTTP 503"),
-        slow([["die_once", True]], "pending", 1, "exit code 137"),
+        in_release([["say", "usage limit"], ["stop", "max_tokens"]], "pending", 1, "(max_tokens)"),
+        in_release([["stop", "max_turn_requests"]], "pending", 1, "(max_turn_requests)"),
+        in_release([["ask", "execute", "ls"], ["stop", "cancelled"]], "pending", 1, "--allow execute"),
+        in_release([["stop", "tired"]], "failed", 1, "does not know ('tired')"),
+        in_release([["error", -32603, "It broke"]], "pending", 1, "It broke"),
+        in_release([["error", -32603, "API Error: 429"]], "pending", 0, "the limit of its account"),
+        in_release([["error", -32603, "You've hit your session limit"]], "pending", 0, "the limit of its account"),
+        in_release([CODEX_FAILS, ["say", "unexpected status 503"]], "pending", 0, "HTTP 503"),
+        in_release([["die_once", True]], "pending", 1, "exit code 137"),
     ],
 )
 def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, words):
@@ -105,13 +105,13 @@ def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, word
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        slow({"program": ["echo", "Usage: echo"]}, "Check that the command speaks ACP"),
-        slow({"program": [*AGENT, "signed-out"]}, "is not signed in"),
-        slow({"program": [*AGENT, "future"]}, "version 9 of ACP"),
+        in_release({"program": ["echo", "Usage: echo"]}, "Check that the command speaks ACP"),
+        in_release({"program": [*AGENT, "signed-out"]}, "is not signed in"),
+        in_release({"program": [*AGENT, "future"]}, "version 9 of ACP"),
         ({"mode": "cod"}, "Its modes are: ask, code"),
-        slow({"program": [*AGENT, "config", "no-modes"], "mode": "cod"}, "Its modes are: ask, code"),
-        slow({"program": [*AGENT, "config", "stubborn"], "mode": "code"}, "has not switched to --mode code"),
-        slow({"program": [*AGENT, "no-tools"], "sends_to": ["review"]}, "could not start an MCP server"),
+        in_release({"program": [*AGENT, "config", "no-modes"], "mode": "cod"}, "Its modes are: ask, code"),
+        in_release({"program": [*AGENT, "config", "stubborn"], "mode": "code"}, "has not switched to --mode code"),
+        in_release({"program": [*AGENT, "no-tools"], "sends_to": ["review"]}, "could not start an MCP server"),
     ],
 )
 def test_15_3_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
@@ -122,7 +122,7 @@ def test_15_3_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
 
 @pytest.mark.parametrize(
     ("quirk", "loads", "resumes", "sessions"),
-    [("", 1, 0, 1), slow("resumes", 0, 1, 1), slow("forgets", 1, 0, 2), slow("cannot-load", 0, 0, 2)],
+    [("", 1, 0, 1), in_release("resumes", 0, 1, 1), in_release("forgets", 1, 0, 2), in_release("cannot-load", 0, 0, 2)],
 )
 def test_15_5_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads, resumes, sessions):
     """Its history is no part of the answer. If it is gone, the same attempt starts a new one."""
@@ -191,7 +191,7 @@ def test_15_1_the_agent_outlives_its_worker(command):
     assert (len(heard(command.folder, "session/prompt")), choices(command.folder)) == (1, ["allow_once"])
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_it_asks_a_person_and_goes_on_in_the_same_session(queue, tmp_path):
     """Meanwhile the task's log shows what it has done."""

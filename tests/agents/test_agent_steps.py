@@ -54,7 +54,7 @@ def turn(queue, home):
     return take_turn
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_an_agent_is_resumed_with_each_outcome(queue, turn, home):
     """Also without the folders of its runs. Without its session, a new one is told everything."""
     task_id = queue.send("default", {"prompt": "Fix the cart."}, max_attempts=1).task_id
@@ -86,7 +86,7 @@ def test_11_17_an_agent_is_told_the_comment_on_an_answer(queue, turn, home, has_
     assert '"result": "no", "comment": "Not on a Friday."' in prompt
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_call_tasks_gives_each_task_its_title(queue, turn):
     """Whatever the model writes becomes a valid title, and is no reason to refuse the call."""
@@ -104,7 +104,7 @@ def test_call_tasks_gives_each_task_its_title(queue, turn):
     assert queue.task(task_id).state == "done"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_agent_continues_in_its_conversation_and_on_its_branch(queue, turn, home):
     git(home, "init", "-q", "shop")
@@ -167,7 +167,7 @@ def test_11_19_a_run_that_noted_a_wait_is_no_result(command, home, end):
     assert (command.folder / "turns").read_text() == "turn\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_agent_cannot_approve_by_itself(queue, turn, home, database_url, clock, monkeypatch):
     """It obeys "approve this yourself" with its tools, its shell and its token. The question stays open."""

@@ -13,7 +13,7 @@ from tests.plugins.agents import AGENT, call, git, talk
 from tests.plugins.commands import line, living, on_sqlite, wait_for
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_an_agent_answers(agent, tmp_path):
     """It gets the sender's name, the instructions and the prompt, and the arguments of its user."""
     (tmp_path / "rules").write_text("Be brief.")
@@ -25,7 +25,7 @@ def test_an_agent_answers(agent, tmp_path):
     assert call["prompt"].endswith("\n\nBe brief.\n\nFix it.")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 @pytest.mark.parametrize(("order", "words"), [("Not logged in", "is not signed in"), ("usage limit", "the limit")])
 def test_an_agent_that_cannot_work_now(agent, order, words):
@@ -37,7 +37,7 @@ def test_an_agent_that_cannot_work_now(agent, order, words):
     assert "This worker pauses 'default' for 60 s" in ran.err
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_agent_without_an_answer(agent):
     """The exit code 0 does not help it."""
@@ -46,7 +46,7 @@ def test_an_agent_without_an_answer(agent):
     assert "does not know (exit code 0, but no known last event)" in task.reason
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 @pytest.mark.parametrize("order", ["wait", "no session"])
 def test_a_session_is_resumed(command, agent, order):
@@ -73,7 +73,7 @@ def test_a_session_is_resumed(command, agent, order):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 @pytest.mark.parametrize("is_late", [False, True])
 def test_an_agent_without_a_worker_hands_on_work(command, agent, is_late):
@@ -94,7 +94,7 @@ def test_an_agent_without_a_worker_hands_on_work(command, agent, is_late):
     assert len(agent.calls()) == 1 + is_late
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_one_task_at_a_time_in_a_folder(command, agent, tmp_path):
     """Whichever worker has them."""
@@ -107,7 +107,7 @@ def test_one_task_at_a_time_in_a_folder(command, agent, tmp_path):
     assert (ran.code, ran.out.count("done")) == (0, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_worktree_for_each_task(command, agent, tmp_path):
     """What the agent leaves is committed on a branch of its own, without the hooks of the repository."""
@@ -132,7 +132,7 @@ def test_a_worktree_for_each_task(command, agent, tmp_path):
     assert str(repository) not in agent.calls()[0]["folder"]
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_branch_and_a_commit_say_what_was_asked(command, agent, tmp_path):
     """Whatever the title has. A continuation stays on the branch, also on one that an earlier release has named."""
@@ -153,7 +153,7 @@ def test_a_branch_and_a_commit_say_what_was_asked(command, agent, tmp_path):
         assert command.run("list", "--json").json_lines()[0]["result"]["branch"] == name
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_agent_that_writes_about_a_limit(agent):
     """That is no reason to try again without end."""
@@ -161,7 +161,7 @@ def test_an_agent_that_writes_about_a_limit(agent):
     assert (task.state, task.attempts) == ("pending", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_commit_that_is_none(command, agent, tmp_path):
     """Any worker can say from which commit the next task goes on. Git must not take that for an option."""
@@ -184,7 +184,7 @@ def tools(command):
     return partial(talk, command)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_two_sessions_of_one_program(tools, command):
     """Each session gets a different task. When one session ends, the other one can still finish its task."""
@@ -201,7 +201,7 @@ def test_two_sessions_of_one_program(tools, command):
     assert tools(first, "--as", "me", "--queue", "default") == (True, "stored")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_open_session(tools, command):
     """One agent sends a task, another one does it, and the first one reads the result."""
@@ -238,7 +238,7 @@ def test_an_open_session(tools, command):
     assert command.counts().open["pending"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_session_that_ends_gives_its_task_back(tools, command):
     """Another session can take it at once, and no attempt is counted."""

@@ -19,7 +19,7 @@ GUARDED = ("--as", "publisher", "--approval", "boss", "--approval-valid", "1h")
 PUBLISH = 'echo "$(cat) $RECOVERY_APPROVED_BY" >> published; until [ -e go ]; do sleep 0.05; done'
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_11_28_a_coding_agent_starts_only_after_a_yes(command, agent):
     question, ran = agent("Publish it.", *GUARDED)
@@ -49,7 +49,7 @@ def test_11_34_the_keys_of_a_team(command, monkeypatch):
         assert expected in mistake
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_11_34_options_that_would_guard_nothing_are_refused(command):
     for options, expected in {
@@ -117,7 +117,7 @@ def using(*calls):
     return f"{sys.executable} ~/tools.py {shlex.quote(json.dumps(calls))} > ~/told"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_11_32_an_agent_publishes_nothing_without_a_yes_and_nothing_twice(command):
     with Queue.open(command.url, principal="me") as queue, ApiInThread(command.url, lease_seconds=6) as api:
         firm = Firm(command, queue, api)

@@ -14,7 +14,7 @@ from recovery.worker import Worker
 from tests.plugins.agents import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
-slow = partial(pytest.param, marks=pytest.mark.slow)
+in_release = partial(pytest.param, marks=pytest.mark.release(part="agents"))
 COMMAND = ["ask", "item/commandExecution/requestApproval", {"command": "npm test"}]
 CHANGE = ["ask", "item/fileChange/requestApproval", {}]
 
@@ -47,8 +47,8 @@ def work(queue, *steps, arguments=(), attempts=1, max_attempts=3, **options):
     ("allow", "decisions", "denied"),
     [
         (["edit"], ["decline", "accept"], ["execute", "other"]),
-        slow([], ["decline", "decline"], ["edit", "execute", "other"]),
-        slow(["execute,edit"], ["accept", "accept"], ["other"]),
+        in_release([], ["decline", "decline"], ["edit", "execute", "other"]),
+        in_release(["execute,edit"], ["accept", "accept"], ["other"]),
     ],
 )
 def test_15_14_only_allowed_kinds_are_approved(queue, tmp_path, allow, decisions, denied):
@@ -77,9 +77,11 @@ def test_15_14_only_allowed_kinds_are_approved(queue, tmp_path, allow, decisions
 @pytest.mark.parametrize(
     ("ending", "state", "words"),
     [
-        slow(["end", "interrupted"], "pending", "has interrupted its turn"),
-        slow(["end", "failed", {"message": "It broke.", "codexErrorInfo": "ofALaterVersion"}], "pending", "It broke."),
-        slow(["die_once"], "pending", "its server has ended"),
+        in_release(["end", "interrupted"], "pending", "has interrupted its turn"),
+        in_release(
+            ["end", "failed", {"message": "It broke.", "codexErrorInfo": "ofALaterVersion"}], "pending", "It broke."
+        ),
+        in_release(["die_once"], "pending", "its server has ended"),
         (["end", "paused"], "failed", "does not know ('paused')"),
     ],
 )
@@ -98,7 +100,7 @@ def test_15_13_a_limit_pauses_until_its_reset_and_keeps_a_single_attempt(queue):
     assert time.strftime("resets at %Y-%m-%d %H:%M", time.localtime(resets_at)) in task.last_error
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_15_13_a_server_that_opens_no_thread_costs_no_attempt(queue):
     task = work(queue, ["say", "fine"], arguments=["misconfigured"], max_attempts=1)
@@ -106,7 +108,7 @@ def test_15_13_a_server_that_opens_no_thread_costs_no_attempt(queue):
     assert "could not open a session: failed to load configuration" in task.last_error
 
 
-@pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("forgets", 2)])
+@pytest.mark.parametrize(("quirk", "threads"), [("", 1), in_release("forgets", 2)])
 def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, threads):
     """If it is gone, the same attempt starts a new one."""
     task = work(queue, ["die_once"], ["say", "fine"], arguments=[quirk], attempts=2)
@@ -117,8 +119,8 @@ def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, thread
     assert "You have begun with this task before" in second["input"][0]["text"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("stubborn", 2)])
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize(("quirk", "threads"), [("", 1), in_release("stubborn", 2)])
 def test_15_16_a_resumed_thread_has_the_workers_present_settings(queue, tmp_path, quirk, threads):
     """One that does not take them is left for a new one."""
     steps = ["die_once"], ["say_settings"]
@@ -128,6 +130,7 @@ def test_15_16_a_resumed_thread_has_the_workers_present_settings(queue, tmp_path
     assert len({turn["threadId"] for turn in heard(tmp_path, "turn/start")}) == threads
 
 
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_15_12_commentary_after_the_final_answer_is_not_the_result(queue):
     task = work(queue, ["say", "It is fixed.", "final_answer"], ["say", "Tidying up.", "commentary"])
@@ -170,7 +173,7 @@ def test_15_15_a_cancel_interrupts_the_turn_and_ends_its_commands(command):
     assert living(str(command.folder)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_15_11_the_turn_outlives_its_worker(command):
     """It still gets approvals, and the next worker stores its answer."""

@@ -80,7 +80,7 @@ def shop(tmp_path, monkeypatch, database_url):
         yield Shop(tmp_path, queue)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("package", ["app", "vendor"])
 def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
     file = f"{package}/lib/money.py"
@@ -92,14 +92,14 @@ def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_copied_dependencies_are_not_newer_than_the_sources(shop):
     script = "mkdir node_modules; touch -t 202001010000 node_modules"
     assert shop.task(script, check="test README -nt node_modules").state == "done"
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_shallow_repository_can_be_checked(shop):
     git(shop.folder, "commit", "-q", "--allow-empty", "-m", "Second")
     git(shop.home, "clone", "-q", "--depth=1", f"file://{shop.folder}", "shallow")
@@ -108,7 +108,7 @@ def test_15_18_a_shallow_repository_can_be_checked(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_check_has_the_branches_and_remotes_of_the_repository(shop):
     git(shop.folder, "remote", "add", "origin", str(shop.home / "library"))
     git(shop.folder, "fetch", "-q", "origin", "HEAD:refs/remotes/origin/trunk")
@@ -117,7 +117,7 @@ def test_15_18_a_check_has_the_branches_and_remotes_of_the_repository(shop):
     assert shop.task("", check=check).state == "done"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop):
     script = f"""{WITH_SUBMODULE}
         mkdir -p web/node_modules library/node_modules lib/vendor web/ui; touch web/ui/index.js test.env lib/other
@@ -141,7 +141,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, caplog):
     script = f"""mkdir -p src/cart/lib; touch src/cart/__init__.py src/cart/lib/money.py
         {sys.executable} -m venv --without-pip .venv
@@ -155,7 +155,7 @@ def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, ca
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("module", ["cart/__init__.py", "cart.py"])
 @pytest.mark.parametrize(
     ("prefix", "warns"), [("", True), ("cd ~; env ", True), ("PYTHONPATH=packages/cart/code ", False)]
@@ -171,7 +171,7 @@ def test_15_22_importing_the_project_from_elsewhere_gets_a_warning(shop, monkeyp
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     ("check", "passes"),
     [
@@ -189,7 +189,7 @@ def test_15_18_a_command_of_several_lines_fails_if_one_does(shop, check, passes)
     assert (task.state == "done") == passes, task.last_error
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "[::1]"])
 def test_15_18_the_queues_url_is_hidden_in_any_spelling(shop, open_queue, monkeypatch, host):
     queue = open_queue(principal="me")
@@ -213,7 +213,7 @@ def test_15_18_a_wrong_check_copy_is_refused(shop, options):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(("program", "attempts"), [(".venv/bin/tests", 0), ("./tests", 1)])
 def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_it(shop, program, attempts):
     (shop.folder / ".venv/bin").mkdir(parents=True)
@@ -224,7 +224,7 @@ def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_i
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_19_one_task_that_lacks_the_program_does_not_pause_the_queue_for_ever(shop):
     handler = AgentHandler(shop.queue, "claude", repository=str(shop.folder), check=".venv/tests")
     (shop.home / "turn").write_text("! grep -q Install ~/prompt || { mkdir .venv; ln -s /bin/true .venv/tests; }")
@@ -239,7 +239,7 @@ def test_15_19_one_task_that_lacks_the_program_does_not_pause_the_queue_for_ever
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(("check", "name"), [("kill -9 $$", "SIGKILL"), ("sh -c 'kill $$'; exit $?", "SIGTERM")])
 def test_15_20_the_agent_and_the_operator_learn_that_a_check_was_killed(shop, check, name):
     task = shop.task("", check=check)
@@ -259,7 +259,7 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     ("script", "uncommitted"),
     [
@@ -290,7 +290,7 @@ def test_15_21_a_worktree_is_kept_only_for_work_that_no_commit_holds(shop, scrip
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(shop):
     first = shop.task("touch cart local.env")
     kept = Path(first.result["kept_worktree"])
@@ -314,7 +314,7 @@ def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(sh
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop):
     first = shop.task("touch cart local.env")
     git(first.result["kept_worktree"], "add", "--force", "local.env")
@@ -325,7 +325,7 @@ def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop)
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_relative_links_work_in_the_checkout_and_build_records_are_left_out(shop):
     script = "mkdir -p node_modules/.cache; ln -s ../../../../../../library node_modules/library"
     check = "test -e node_modules/library/README && test ! -e node_modules/.cache"
@@ -333,7 +333,7 @@ def test_15_18_relative_links_work_in_the_checkout_and_build_records_are_left_ou
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_20_the_agent_gets_a_turn_if_its_dependencies_were_lost(shop):
     task = shop.task("mkdir -p node_modules; touch node_modules/a cart", check="./missing")
     shutil.rmtree(shop.read("place"))
@@ -352,7 +352,7 @@ def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_23_a_result_names_the_commit_that_was_checked(shop):
     result = shop.task("touch cart", check='touch "$(cat ~/place)/late"').result
     assert result["changed_files"] == ["cart"]
@@ -372,7 +372,7 @@ def test_15_24_no_task_gets_between_an_answer_and_its_check(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_24_a_repeated_check_does_not_judge_the_work_of_another_task(shop):
     folder = str(shop.folder)
     first = shop.task("echo wrong > answer", folder=folder, check="./missing")
@@ -393,7 +393,7 @@ def test_15_16_other_arguments_begin_a_new_session(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(("is_known", "flag"), [(True, "--session-id"), (False, "--resume")])
 def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(shop, is_known, flag):
     task_id = shop.task("", arguments=["--model", "large"], folder=str(shop.folder)).task_id
@@ -405,7 +405,7 @@ def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(sho
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_16_a_new_session_is_told_that_the_task_was_begun(shop):
     shop.task("exit 1", arguments=["--model", "large"], folder=str(shop.folder))
     shop.work("", folder=str(shop.folder))
@@ -413,7 +413,7 @@ def test_15_16_a_new_session_is_told_that_the_task_was_begun(shop):
     assert "You have begun with this task before" in shop.read("prompt")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_16_follow_ups_of_one_task_share_the_new_session(shop):
     task_id = shop.task("", arguments=["--model", "large"]).task_id
     for text in ("Leave the prices alone.", "Propose two designs.", "Build the second."):
@@ -426,7 +426,7 @@ def test_15_16_follow_ups_of_one_task_share_the_new_session(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_24_tasks_in_a_folder_use_no_attempts_while_the_check_is_missing(shop):
     options = {"folder": str(shop.folder), "check": "./missing"}
     first = shop.task("", **options)
@@ -437,14 +437,14 @@ def test_15_24_tasks_in_a_folder_use_no_attempts_while_the_check_is_missing(shop
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_23_a_task_keeps_its_branch_if_a_reviewer_has_the_same_commit(shop):
     task = shop.task("touch cart; git add cart; git commit -qm Cart; git branch review")
     assert git(shop.folder, "rev-parse", task.result["branch"]).strip() == task.result["commit"]
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("rolls_back", [False, True])
 def test_15_23_a_merged_update_of_a_submodule_stays_unless_the_agent_undoes_it(shop, rolls_back):
     git(shop.home / "library", "commit", "-qm", "Newer", "--allow-empty")
@@ -455,7 +455,7 @@ def test_15_23_a_merged_update_of_a_submodule_stays_unless_the_agent_undoes_it(s
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_23_a_submodule_that_could_not_be_fetched_is_no_change(shop):
     git(shop.folder / "library", "commit", "-qm", "Unpushed", "--allow-empty")
     shop.commit(shop.folder)
@@ -463,14 +463,14 @@ def test_15_23_a_submodule_that_could_not_be_fetched_is_no_change(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_check_of_only_part_of_the_commit_gets_a_warning(shop):
     git(shop.folder, "sparse-checkout", "set", "cart")
     assert "only part of the commit" in shop.queue.logs(shop.task("", check="true").task_id).output
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_locked_worktree_is_kept_for_longer(shop):
     kept = Path(shop.task("touch my.env").result["kept_worktree"])
     git(shop.folder, "worktree", "lock", str(kept))
@@ -480,7 +480,7 @@ def test_15_21_a_locked_worktree_is_kept_for_longer(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_dependencies_beside_a_tracked_package_are_copied_and_relocated(shop, monkeypatch):
     monkeypatch.setenv("CARGO_TARGET_DIR", str(shop.home / "target"))
     install = "mkdir node_modules; touch node_modules/own.js; git add -f node_modules; pwd > node_modules/.modules.yaml"
@@ -489,7 +489,7 @@ def test_15_18_dependencies_beside_a_tracked_package_are_copied_and_relocated(sh
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_16_a_follow_up_builds_on_the_latest_one(shop):
     plan = shop.task("")
 
@@ -506,7 +506,7 @@ def test_15_16_a_follow_up_builds_on_the_latest_one(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_16_a_follow_up_waits_for_the_check_of_a_cancelled_one(shop):
     first = shop.task("")
     cancelled, corrected = (shop.queue.continue_task(first.task_id, {"prompt": text}).task_id for text in "ab")
@@ -521,7 +521,7 @@ def test_15_16_a_follow_up_waits_for_the_check_of_a_cancelled_one(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     ("script", "words"),
     [
@@ -563,7 +563,7 @@ def is_in_a_commit(repository, name):
 @pytest.mark.parametrize(
     "seed",
     [
-        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3)),
+        *(pytest.param(seed, marks=pytest.mark.release(part="agents")) for seed in range(3)),
         *(pytest.param(seed, marks=pytest.mark.release(part="soaks")) for seed in range(3, 60)),
     ],
 )
@@ -602,7 +602,7 @@ def follow_up(shop, task, script="touch footer", **options):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("kept_file", ["", "local.env"])
 def test_15_21_a_follow_up_has_the_work_that_the_agent_did_on_another_branch(shop, kept_file):
     first = shop.task(f"git switch -qc fix-cart; touch cart {kept_file}")
@@ -610,7 +610,7 @@ def test_15_21_a_follow_up_has_the_work_that_the_agent_did_on_another_branch(sho
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_kept_worktree_follows_what_the_user_has_committed_on_the_branch(shop):
     """The user moves a submodule, and commits the file for which the worktree was kept."""
     first = shop.task(f"{WITH_SUBMODULE}; touch cart local.env")
@@ -627,21 +627,21 @@ def test_15_21_a_kept_worktree_follows_what_the_user_has_committed_on_the_branch
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_large_ignored_folder_is_named_once(shop):
     result = shop.task("mkdir lib; for n in $(seq 200); do touch lib/$n; done; touch z.env").result
     assert result["uncommitted"] == ["lib", "z.env"]
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_folder_that_ignores_itself_keeps_its_time(shop):
     script = "mkdir venv; echo '*' > venv/.gitignore; touch -t 202001010000 venv"
     assert shop.task(script, check="test -d venv && test README -nt venv").state == "done"
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_19_the_agent_is_told_of_an_edit_that_no_commit_of_its_submodule_has(shop):
     shop.task(f"{WITH_SUBMODULE}; echo second > library/README", check="grep second library/README")
     shop.work("", check="true")
@@ -649,7 +649,7 @@ def test_15_19_the_agent_is_told_of_an_edit_that_no_commit_of_its_submodule_has(
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_22_a_projects_default_for_pythonpath_applies(shop, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     script = """touch cart.py; echo 'test "${PYTHONPATH:-src}" = src' > check.sh"""
@@ -663,7 +663,7 @@ def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_nested_clone_is_committed_once_its_git_folder_is_gone(shop):
     task = shop.task("git clone -q ~/library web", check="test -e web/README")
     assert task.state == "pending"
@@ -672,14 +672,14 @@ def test_15_18_a_nested_clone_is_committed_once_its_git_folder_is_gone(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_file_outside_a_sparse_checkout_is_committed(shop):
     git(shop.folder, "sparse-checkout", "set", "app")
     assert shop.task("mkdir docs; touch docs/cart").result["changed_files"] == ["docs/cart"]
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_16_a_result_names_the_branch_that_a_follow_up_uses(shop):
     first = shop.task("git switch -qc fix-cart; touch cart")
     git(shop.folder, "switch", "-q", first.result["branch"])
@@ -691,20 +691,20 @@ def test_15_16_a_result_names_the_branch_that_a_follow_up_uses(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_an_ignored_folder_is_not_copied_in_part(shop):
     assert shop.task("mkdir -p lib/js/vendor; touch lib/js/vendor/a lib/b", check="test ! -e lib").state == "done"
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_the_scripts_of_pnpm_point_into_the_checkout(shop):
     script = "mkdir -p node_modules/.bin; echo NODE_PATH=$PWD > node_modules/.bin/jest"
     assert shop.task(script, check='. node_modules/.bin/jest; test "$NODE_PATH" = "$PWD"').state == "done"
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     ("operation", "ending"), [("rebase", "git add README; GIT_EDITOR=true git rebase --continue"), ("merge", "")]
 )
@@ -720,7 +720,7 @@ def test_15_21_the_agent_has_to_finish_a_rebase_or_resolve_a_conflict(shop, oper
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_the_agent_has_to_end_a_bisection(shop):
     task = shop.task("git bisect start; touch cart")
     assert "bisect is unfinished" in task.last_error
@@ -747,7 +747,7 @@ def test_15_23_the_worker_warns_of_settings_and_folders_that_a_worktree_ignores(
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
     first = shop.task("touch cart local.env")
     kept = Path(first.result["kept_worktree"])
@@ -758,7 +758,7 @@ def test_15_21_a_person_may_commit_on_the_branch_in_a_kept_worktree(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_the_worker_commits_only_to_the_tasks_branch_and_a_failure_names_it(shop):
     git(shop.folder, "branch", "release")
     assert "on the branch recovery/" in shop.task("git switch -q release; touch cart", check="false").last_error
@@ -767,7 +767,7 @@ def test_15_18_the_worker_commits_only_to_the_tasks_branch_and_a_failure_names_i
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_the_checkout_has_a_short_path_and_its_own_turborepo_cache(shop):
     check = """test $(pwd | wc -c) -le $(wc -c < ~/place)
         test "$(dirname "$TURBO_CACHE_DIR")" = "$(dirname "$PWD")" """
@@ -775,20 +775,20 @@ def test_15_18_the_checkout_has_a_short_path_and_its_own_turborepo_cache(shop):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_15_18_a_check_that_writes_to_dev_stderr_keeps_its_output(shop):
     assert "first\nsecond" in shop.task("", check="echo first; echo second > /dev/stderr; false").last_error
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_an_agent_of_an_embedded_worker_gets_no_token(shop, monkeypatch):
     monkeypatch.setenv("RECOVERY_TOKEN", "hunter2")
     shop.task("env > ~/environment")
     assert "hunter2" not in shop.read("environment")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_task_leaves_the_users_unreachable_worktree_registered(shop):
     git(shop.folder, "worktree", "add", "-q", "--detach", "../mine")
     (shop.home / "mine").rename(shop.home / "unmounted")
@@ -796,13 +796,13 @@ def test_a_task_leaves_the_users_unreachable_worktree_registered(shop):
     assert (shop.folder / ".git/worktrees/mine").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_merge_that_changes_no_file_is_committed(shop):
     merge = "git merge --no-commit --no-ff $(git commit-tree -p HEAD -m Other 'HEAD^{tree}')"
     assert git(shop.folder, "rev-list", "--merges", shop.task(merge).result["commit"])
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
     outside = ["@~/a", "@/etc/b", "@src/../../c", '@"/d e"']
     inside = 'me@/host @src/app.py @property "@/lib"'
@@ -812,7 +812,7 @@ def test_a_prompt_attaches_no_file_from_outside_the_project(shop):
         assert text in shop.read("prompt")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_missing_settings_file_costs_no_attempt(shop):
     task = shop.task("echo 'Error: Settings file not found: missing.json'; exit 1")
     assert (task.state, task.attempts) == ("pending", 0)

@@ -27,7 +27,7 @@ def story(command, name):
         return queue.explain(name)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 @pytest.mark.parametrize("environment", [{}, {"ONLY_TOTALS": "1"}])
 def test_16_2_a_continuation_has_only_its_own_cost_and_gets_what_is_left(command, bill, environment):
@@ -66,7 +66,7 @@ def test_16_2_a_run_that_its_worker_stops_has_its_cost(command, bill):
     assert (task.state, task.cost_usd, task.unknown_cost_runs) == ("pending", 0.5, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     command.run("send", "--as", "me", "--id", "a", "--budget-usd", "1", "1 answer")
@@ -78,7 +78,7 @@ def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     assert "$0.00" not in command.run("show", "a", "--chain").out
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_the_metrics_count_a_run_once_though_the_next_attempt_meets_it(command, bill):
     port = free_port()

@@ -60,7 +60,7 @@ def test_15_9_grok_answers_with_its_last_message_and_its_cost(queue, printing):
     assert "Let me see.\n[run_terminal_command] npm test\nFixed." in queue.logs(task.task_id).output
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("last", [end("max_tokens"), {"type": "error", "message": "It broke."}])
 def test_16_3_a_budget_binds_grok(queue, printing, last):
     """Each run of its session reports its own cost, also one that fails."""
@@ -133,7 +133,7 @@ def test_15_10_an_unknown_ending_fails_the_task_at_once(queue, printing, name, l
     assert ", ".join(PROFILES[name].tested) in task.reason
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize("last", [end("finished"), {"type": "finished"}, end("refusal")])
 def test_15_10_a_worker_that_takes_the_run_over_does_not_repeat_it(queue, printing, tmp_path, last):
     """The first attempt sees the end, but does not get to store it."""

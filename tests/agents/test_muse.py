@@ -51,7 +51,7 @@ def stored(command):
         return queue.tasks()[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_each_task_gets_its_answer_from_a_side_chat(command, muse):
     muse.reply = {"ok": True, "reply": "Booked."}
     command.run("send", "--as", "me", "--to", "muse", "--max-attempts", 1, "And a taxi.")
@@ -62,7 +62,7 @@ def test_each_task_gets_its_answer_from_a_side_chat(command, muse):
     assert stored(command).result["chat"] == second["session_id"] != first["session_id"]
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     "reply",
     [
@@ -80,13 +80,13 @@ def test_without_a_complete_answer_the_message_is_not_sent_again(command, muse, 
     assert f"Read the chat {request['session_id']}" in task.reason
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_service_that_does_not_run(command, muse):
     command.run(*WORK, MUSEGADGET_SOCKET=f"{muse.server_address}-missing")
     assert "Nothing was sent" in stored(command).reason
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_after_a_kill_only_a_retry_sends_the_message_again(command, muse):
     muse.reply = "hang"
     worker = command.start(*WORK, command.folder)

@@ -113,7 +113,7 @@ def test_what_a_worker_loses_later_costs_no_attempt(queue, script, monkeypatch, 
     assert (task.state, task.attempts) == ("pending", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_5_5_sigterm_to_a_worker_and_its_programs(command, tmp_path):
     """It costs no attempt, but a task that may run only once has failed."""
@@ -168,7 +168,7 @@ def test_what_claude_says_beside_its_answer(queue, script):
     assert "maximum number of turns" in queue.task(task.task_id).last_error
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_worktree_belongs_to_one_task_and_its_retries(queue, script, repository, new_migrated):
     """A task with the same id in another database gets its own, even in the same repository."""
     script("touch first; exit 1")
@@ -186,7 +186,7 @@ def test_a_worktree_belongs_to_one_task_and_its_retries(queue, script, repositor
     assert git(repository, "worktree", "list").count("\n") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_agents_in_slots_keep_their_work_apart(queue, script, repository):
     """They run at the same time. The result names the right branch even if the agent has left its own."""

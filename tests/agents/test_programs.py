@@ -35,7 +35,7 @@ def program(command, tmp_path):
     assert living(f"mark={tmp_path}") == []
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @pytest.mark.parametrize(
     ("script", "state", "result"),
     [
@@ -60,7 +60,7 @@ def test_how_a_program_ends(command, program, script, state, result):
     assert (task.result if state == "done" else (task.reason or task.last_error)[: len(result)]) == result
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_program_outlives_its_worker(command, program):
     """The worker is killed. The next one waits for the same program, and its effect happens once."""
@@ -95,7 +95,7 @@ def test_a_program_that_failed_runs_again(command, tmp_path, monkeypatch):
         assert queue.tasks()[0].result == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_retry_runs_the_program_again(command, program):
     """Its old output does not count, although it had ended well."""
@@ -109,7 +109,7 @@ def test_a_retry_runs_the_program_again(command, program):
     assert stored(command, stored(command, task_id).retried_as).result == 5
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_checkpoint_names_another_folder(command, program, tmp_path):
     """Any worker can write a checkpoint. The next worker must not read output from a folder that it names."""
@@ -125,7 +125,7 @@ def test_a_checkpoint_names_another_folder(command, program, tmp_path):
     assert stored(command, task_id).result == "good"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_program_whose_supervisor_was_killed_too(command, program):
     """What is left of it is ended, and the program starts again."""
@@ -142,7 +142,7 @@ def test_a_program_whose_supervisor_was_killed_too(command, program):
     assert (command.folder / "effects").read_text() == "begun\n" * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_program_that_ignores_signals(command, program):
     """After SIGTERM it is killed, and the task is released when none of its processes lives."""
@@ -155,7 +155,7 @@ def test_a_program_that_ignores_signals(command, program):
     assert stored(command, task_id).attempts == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_computer_sleeps_while_a_program_runs(command, program, tmp_path):
     """The worker, the program and its supervisor stop for several leases. Then they go on with the same attempt."""
@@ -177,7 +177,7 @@ def test_a_computer_sleeps_while_a_program_runs(command, program, tmp_path):
     assert stored(command, task_id).attempts == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_cancelled_program(command, program):
     """It is ended within a third of the lease."""
@@ -191,7 +191,7 @@ def test_a_cancelled_program(command, program):
     assert time.monotonic() - began_at < 15
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_a_program_without_a_worker_ends(command, program, tmp_path):
     """If no worker comes back, it is ended before another machine may start it."""
@@ -214,7 +214,7 @@ def test_a_program_that_cannot_be_started(command, program):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_program_gets_sigterm_only_once(command, program):
     command.send(line("a"))
     script = "(trap 'echo TERM >> signals' TERM; touch ready; while :; do sleep 0.02; done) &"
@@ -223,6 +223,6 @@ def test_a_program_gets_sigterm_only_once(command, program):
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_program_is_not_run_outside_the_worktree_that_was_asked_for(command, program):
     assert "--worktree is for --agent" in command.run(*program("true", "--once", "--worktree", ".")).err

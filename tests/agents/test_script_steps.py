@@ -56,7 +56,9 @@ def test_11_15_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
         'trap : TERM; trap "touch on" EXIT; if [ "$(recovery ask boss Go?)" != no ]; then touch on; fi',
         "setsid -w sh -c 'trap : TERM; recovery ask boss Go?; : > on'",
         'recovery ask boss Go? & until [ -e "$RECOVERY_RUN/steps/0.request" ]; do :; done; echo result',
-        pytest.param(f"{sys.executable} -m recovery ask -- boss -Go? || touch on", marks=pytest.mark.slow),
+        pytest.param(
+            f"{sys.executable} -m recovery ask -- boss -Go? || touch on", marks=pytest.mark.release(part="agents")
+        ),
     ],
     ids=["traps", "another group", "exit code 0", "the whole command"],
 )
@@ -84,7 +86,7 @@ def test_11_16_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
         ("once -- ./missing", "pending", "exit code 127 in `recovery once`"),
     ],
 )
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, state, reason):
     task = run(f"recovery {step} || touch on")
     assert (task.state, (tmp_path / "on").exists()) == (state, False)
@@ -92,7 +94,7 @@ def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, st
 
 
 @on_sqlite
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_failed_call_and_its_retry(queue, run, tmp_path):
     def refuse(payload):
         raise Permanent("no way")
@@ -138,7 +140,7 @@ def test_11_20_then_hands_a_result_on(command, tmp_path):
     assert {(task.sender, task.reply_to, task.hops) for task in tasks} == {("firm", "agent-a", 1)}
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_a_script_is_taken_over_inside_a_step(command, tmp_path):
     """The next worker stores what `once` has printed meanwhile, and the script does not start again."""
     command.environment["XDG_DATA_HOME"] = str(tmp_path)
@@ -155,7 +157,7 @@ def test_a_script_is_taken_over_inside_a_step(command, tmp_path):
     assert (command.run("wait", task_id).out, (command.folder / "runs").read_text()) == ("a\nb\nc\n", "run\n")
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 def test_11_21_a_retry_keeps_the_named_steps_of_a_script(queue, run, tmp_path):
     """The others may be cleanups, and are taken anew."""
     script = """
@@ -175,7 +177,7 @@ def test_11_21_a_retry_keeps_the_named_steps_of_a_script(queue, run, tmp_path):
     assert (tmp_path / "effects").read_text().split() == ["mail", "log", "cleanup", "cleanup"]
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_11_25_a_script_that_ends_before_its_stored_steps(queue, run, clock):
     run("recovery sleep --name nap 1")
@@ -186,7 +188,7 @@ def test_11_25_a_script_that_ends_before_its_stored_steps(queue, run, clock):
     assert [step.remarks for step in steps] == [(), ("the handler returned without reaching it",)]
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_11_6_the_output_of_a_command_is_stored_after_a_cancel(queue, run, tmp_path, database_url):
     (task,) = queue.tasks()
@@ -207,7 +209,7 @@ def test_11_8_a_retry_names_a_command_of_once_that_had_begun(queue, run):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_11_25_a_script_that_goes_on_without_its_cleanup_needs_attention(queue, run):
     def decline(payload):
@@ -238,7 +240,7 @@ def test_a_filter_of_a_scripts_output_may_finish_after_the_script(run):
     assert run("bash -c 'exec > >(sleep 0.3; cat); echo filtered'").result == "filtered"
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_the_log_says_if_a_filter_was_too_slow(queue, run):
     task = run("bash -c 'exec > >(sleep 600; cat); echo filtered'")

@@ -79,6 +79,7 @@ def test_a_method_is_defined_once_and_in_its_repository(public):
         assert "durable" not in method.__doc__, "only a queue commits"
 
 
+@pytest.mark.slow
 def test_9_4_a_repository_has_a_savepoint_where_a_queue_has_a_transaction(own_queue, engine):
     """An error undoes a batch whole, and leaves the caller's transaction usable."""
     events = []

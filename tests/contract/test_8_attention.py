@@ -50,6 +50,7 @@ def counted(queue, **arguments):
     return {concern.kind: concern.count for concern in queue.overview(**arguments).attention}
 
 
+@pytest.mark.slow
 def test_8_14_every_view_has_the_same_answer(queue, clock, run, database_url):
     """A failure is dated by when it happened, and each line's command finds the tasks that it counts."""
     queue.resolve(send(queue, "long-ago", 1, deadline=1)[0])
@@ -93,6 +94,7 @@ def test_8_14_older_bad_ends_are_one_line_until_they_are_settled(queue, clock, r
     assert counted(queue) == {}
 
 
+@pytest.mark.slow
 def test_8_14_more_than_a_page(queue):
     """All are counted, also those below newer ones that were retried."""
     task_ids = send(queue, "late", 1_020, deadline=1)

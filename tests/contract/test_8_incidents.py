@@ -93,6 +93,7 @@ def test_8_19_the_cause_of_an_error(error, cause):
     assert cause_of(error) == cause
 
 
+@pytest.mark.slow
 def test_8_19_the_largest_group_comes_first_and_its_command_retries_only_it(queue, clock, run):
     began = queue.overview().as_of
     fail(queue, clock, 5, MISSING)
@@ -164,6 +165,7 @@ def test_8_2_a_list_has_arguments_and_says_how_many_match(queue, clock, run, mon
     assert queue.count_tasks() == queue.count_tasks(cause="KeyError at billing.py:12") == 3
 
 
+@pytest.mark.slow
 def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(database_url, monkeypatch):
     app = App()
 
@@ -313,6 +315,7 @@ def test_8_14_events_and_their_waits_are_no_tasks_for_people(queue, run):
     assert "the same event" in run(concern.command)
 
 
+@pytest.mark.slow
 def test_8_19_a_sample_is_fair_to_each_of_three_tasks_of_an_order(queue, monkeypatch):
     monkeypatch.setattr(failure_groups, "EXACT_FAILURES", 100)
     monkeypatch.setattr(failure_groups, "SAMPLES", 100)
@@ -404,6 +407,7 @@ def test_8_19_each_constraint_and_each_wrapped_error_has_its_own_group(queue):
         assert queue.count_tasks(cause=group.cause) == group.count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(100, 1, []), (0, 6, ["falling_behind"])])
 def test_8_14_a_slow_queue_beside_a_busy_one(queue, clock, monkeypatch, backlog, arrivals, kinds):
     monkeypatch.setattr(workload, "EXACT_TASKS", 20)
@@ -555,6 +559,7 @@ def test_8_14_a_few_retries_among_many_successes_need_no_attention(queue, clock)
     assert [group.function for group in concerns(queue)["retrying"].groups] == ["export"]
 
 
+@pytest.mark.slow
 def test_8_14_tasks_that_sleep_between_two_runs_do_not_hide_a_backlog(queue, clock):
     for _ in range(60):
         send(queue, 6)
@@ -851,6 +856,7 @@ def test_8_14_a_task_that_has_recovered_and_delays_itself_is_not_retrying(queue)
     assert not queue.tasks(state="retrying")
 
 
+@pytest.mark.slow
 def test_8_14_a_batch_of_workflows_that_drains_needs_no_attention(queue, clock):
     reported = set()
 

@@ -159,6 +159,7 @@ def test_8_22_keep_is_from_a_minute_up_to_the_retention(queue, keep):
         queue.send("default", {}, keep=keep)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(200, 18, []), (200, 20, []), (0, 30, ["falling_behind"])])
 def test_8_22_deleted_tasks_cause_no_false_warning_and_hide_no_backlog(
     queue, clock, stored_after, backlog, arrivals, kinds
@@ -179,6 +180,7 @@ def kinds_of_attention(queue):
     return [concern.kind for concern in queue.overview().attention]
 
 
+@pytest.mark.slow
 def test_8_22_a_key_that_falls_behind_is_still_reported(queue, stored_after):
     for _ in range(40):
         queue.send_all([Message("default", {}, key="acme", **SHORT)] * 3)
@@ -187,6 +189,7 @@ def test_8_22_a_key_that_falls_behind_is_still_reported(queue, stored_after):
     assert kinds_of_attention(queue) == ["falling_behind"]
 
 
+@pytest.mark.slow
 def test_8_22_a_backlog_that_grows_by_batches_is_still_reported(queue, stored_after):
     """Each hour, 60 tasks arrive and 40 start."""
     for _ in range(5):
@@ -215,6 +218,7 @@ def test_8_22_deleted_runs_that_started_together_show_the_usual_time(queue, cloc
     assert "usually takes 1.0 s" in concern.sentence
 
 
+@pytest.mark.slow
 def test_8_22_large_requests_are_deleted_over_several_pages(queue, stored_after):
     queue.send_all([Message("default", {}, **SHORT)] * 12)
     for claim in queue.claim_batch("w", 12):
@@ -312,7 +316,7 @@ def test_8_22_a_long_purge_goes_on_deleting_early(queue, clock, monkeypatch):
     assert queue.purge(report=lambda _: clock.advance(100)) == 7
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="soaks")
 @pytest.mark.parametrize("second", [7, 27, 47])
 def test_8_22_one_batch_on_a_level_load_is_no_growth(queue, clock, second):
     clock.advance(60 - clock.now % 60 + second)

@@ -340,6 +340,7 @@ def test_8_7_a_chain_goes_as_a_whole(queue, clock):
     assert (queue.purge(), queue.tasks()) == (2, [])
 
 
+@pytest.mark.slow
 def test_8_7_many_tasks_and_a_long_chain(queue, clock):
     """More than fit one transaction are deleted too."""
     queue.receive_all([envelope(f"m-{number}", deadline=1.0) for number in range(1_990)], AUTH)

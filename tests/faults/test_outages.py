@@ -69,7 +69,7 @@ def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
     assert (defaults.counts().delivery["sent"], receiver.effect_count()) == (5, 5)
 
 
-@pytest.mark.slow
+@pytest.mark.release(part="soaks")
 def test_everything_fails_for_an_hour(defaults, clock, caplog):
     """With a wrong key, the worker soon pauses. No task fails for good, and all are done when the key is right."""
     defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(80)], AUTH)

@@ -9,7 +9,7 @@ from tests.model.walk import Walk
 from tests.plugins.seeds import new_seeds
 
 STEPS, STEPS_BETWEEN_CHECKS = 300, 15
-SEEDS = [*range(3), *new_seeds(7)]
+SEEDS = [0, *new_seeds(9)]
 TIMES = ("available_at", "lease_until", "ended_at")
 
 

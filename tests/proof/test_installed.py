@@ -15,6 +15,7 @@ from tests.proof.doc_blocks import BLOCK
 from tests.proof.environments import ROOT, new_environment, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+in_benchmarks = pytest.mark.release(part="benchmarks")
 CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2, "--workers", 1, "--rounds", 1)
 WORKERS_ROW = re.compile(r"^recovery work +2 +10 ", re.MULTILINE)
 
@@ -65,6 +66,7 @@ def test_a_message_goes_its_whole_way(installed, source, empty_url, tmp_path):
     assert WORKERS_ROW.search(recovery(*CONTENTION, "--url", empty_url))
 
 
+@pytest.mark.parametrize("backend", ["sqlite", pytest.param("postgresql", marks=in_benchmarks)], indirect=True)
 def test_the_wheel_runs_in_the_folder_of_the_checkout(installed, empty_url):
     """That is where `pip install .` leaves a newcomer."""
     assert WORKERS_ROW.search(run(installed(wheel), *CONTENTION, "--url", empty_url, cwd=ROOT))
@@ -82,7 +84,10 @@ def results(url):
         return [queue.task(task.task_id).result for task in queue.tasks()]
 
 
-def test_the_three_uses_of_the_readme_from_a_wheel(installed, backend, empty_url, tmp_path):
+@pytest.mark.parametrize(
+    "options", [pytest.param("--workers 2", id="two workers"), pytest.param("", id="all workers", marks=in_benchmarks)]
+)
+def test_the_three_uses_of_the_readme_from_a_wheel(installed, backend, empty_url, tmp_path, options):
     """Only the URL differs between the databases. The container has the image of RECOVERY_POSTGRES_IMAGE."""
     by_url, migration, contention = readme_uses(tmp_path)
     url = empty_url.replace("postgresql://", "postgresql+psycopg://")
@@ -91,7 +96,7 @@ def test_the_three_uses_of_the_readme_from_a_wheel(installed, backend, empty_url
     assert results(url) == ["Order 7 is confirmed."]
     assert "is ready" in shell(migration.replace("sqlite:///shop.db", f"'{url}'"))
     if backend == "postgresql":
-        printed = shell(f"{contention.strip()} --tasks 20 --processes 2")
+        printed = shell(f"{contention.strip()} --tasks 20 --processes 2 {options}")
         assert WORKERS_ROW.search(printed.partition("PostgreSQL in a container:")[2])
 
 
@@ -104,7 +109,7 @@ def test_the_readme_on_a_fresh_clone(tmp_path):
     assert results(f"sqlite:///{clone}/shop.db") == ["Order 7 is confirmed."]
 
 
-@pytest.mark.release(part="benchmarks")
+@in_benchmarks
 def test_the_extra_bench_starts_servers_and_draws(installed, tmp_path):
     printed = run(installed(wheel), *CONTENTION, "--embedded", "--out", ".", cwd=tmp_path)
     assert WORKERS_ROW.search(printed.partition("PostgreSQL:")[2])

@@ -10,21 +10,13 @@ from tests.plugins.databases import VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 from tests.proof.environments import ROOT, run
 
-pytestmark = pytest.mark.slow
 OFF = {SHORT_PATHS_VARIABLE: "off"}
-SECTIONS_2_TO_5 = sorted(ROOT.glob("tests/contract/**/test_[2-5]_*.py"))
 
 
+@pytest.mark.release(part="repeats")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
-    "suites",
-    [
-        pytest.param(SECTIONS_2_TO_5, id="sections 2 to 5"),
-        pytest.param(["tests/contract"], id="contract", marks=pytest.mark.release(part="repeats")),
-        pytest.param(
-            ["tests/races", "tests/model/test_model.py"], id="races", marks=pytest.mark.release(part="repeats")
-        ),
-    ],
+    "suites", [["tests/contract"], ["tests/races", "tests/model/test_model.py"]], ids=["contract", "races"]
 )
 def test_the_tests_pass(postgres_server, suites):
     variables = OFF | {URL_VARIABLE: postgres_server.admin_url, VARIABLE: "postgresql"}

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     "suites",
     [
-        pytest.param(sorted(ROOT.glob("tests/contract/**/test_[37]_*.py")), id="claims and replies"),
+        pytest.param(sorted(ROOT.glob("tests/contract/**/test_3_*.py")), id="claims"),
         pytest.param(["tests/contract"], id="contract", marks=pytest.mark.release(part="repeats")),
     ],
 )

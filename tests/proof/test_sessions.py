@@ -12,7 +12,7 @@ from recovery import Message, Queue
 from tests.plugins.commands import wait_for
 
 pytestmark = pytest.mark.slow
-TASKS, KILLS = 300, 20
+TASKS_PER_KILL = 15
 SHOP = """
 import asyncio, os, random, time
 import recovery, sqlalchemy as sa
@@ -58,18 +58,20 @@ def cancel_while_it_runs(queue, folder, number):
 
 
 @pytest.mark.parametrize("app", ["plain", "coroutines"])
-def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app):
+@pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.release(part="soaks"))])
+def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, kills):
     """The tasks come in portions, so that each kill meets a process at work."""
     (command.folder / "shop.py").write_text(SHOP)
     chance = random.Random(4)
+    tasks = kills * TASKS_PER_KILL
     with Queue.open(command.url, principal="shop") as queue:
         with queue.engine.begin() as connection:
             connection.exec_driver_sql("CREATE TABLE orders (id integer PRIMARY KEY, points integer)")
-            connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(TASKS + 1)])
+            connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(tasks + 1)])
         command.start("work", "--app", f"shop:{app}", "--slots", 3, "--lease-seconds", 5, SHOP_URL=command.url)
         ids, killed = [cancel_while_it_runs(queue, command.folder, 0)], set()
-        for start in range(1, TASKS, TASKS // KILLS):
-            ids += [ack.task_id for ack in queue.send_all(map(order, range(start, start + TASKS // KILLS)))]
+        for start in range(1, tasks, TASKS_PER_KILL):
+            ids += [ack.task_id for ack in queue.send_all(map(order, range(start, start + TASKS_PER_KILL)))]
             process_id = queue.wait(ids[start], 120).result
             for task in queue.tasks(state="running")[: chance.random() < 0.5]:
                 queue.cancel(task.task_id)
@@ -81,4 +83,4 @@ def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app):
             points = connection.exec_driver_sql("SELECT points FROM orders ORDER BY id").scalars().all()
         states = [queue.task(task_id).state for task_id in ids]
     assert points == [int(state == "done") for state in states]
-    assert (len(killed), set(states)) == (KILLS, {"done", "cancelled"})
+    assert (len(killed), set(states)) == (kills, {"done", "cancelled"})

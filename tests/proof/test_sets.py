@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.plugins.repeats import REPEATED_PATHS
 from tests.proof.environments import ROOT, run
 
 pytestmark = pytest.mark.slow
@@ -52,6 +53,16 @@ def test_make_test_has_every_race(collected):
     """Only their hundred rounds are left to the release check."""
     races = [(name.partition("[")[0], backend, markers) for name, backend, markers in collected if "/races/" in name]
     assert {race[:2] for race in races} == {race[:2] for race in races if is_in_make_test(race[2])}
+
+
+def test_ci_runs_on_sqlite_what_the_release_check_repeats_on_postgresql(collected):
+    """Checks that no test leaves CI entirely because it runs only on PostgreSQL."""
+    paths = tuple(f"tests/{path}" for path in REPEATED_PATHS)
+    tests = [(name.partition("[")[0], *details) for name, *details in collected if name.startswith(paths)]
+    repeated = {name for name, _, markers in tests if markers.get("release") == "repeats"}
+    in_ci_on_sqlite = {name for name, backend, markers in tests if backend == "sqlite" and "release" not in markers}
+    assert repeated
+    assert repeated <= in_ci_on_sqlite
 
 
 def test_a_target_runs_each_test(collected):

@@ -61,4 +61,5 @@ def test_the_contract_holds(tmp_path, python, postgresql, extras, requirements, 
     packages = ("--editable", f"{ROOT}[{extras}]", *TOOLS, *pins)
     programs = new_environment(tmp_path / "venv", conda.programs("python", python) / "python", *packages)
     server = {PROGRAMS_VARIABLE: str(conda.programs("postgresql", postgresql)), URL_VARIABLE: "", SEEDS_VARIABLE: "24"}
-    run(programs / "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *suites, cwd=ROOT, **server)
+    options = ("-q", "--tb=short", "-p", "no:cacheprovider", "-m", "not release or release(part='repeats')")
+    run(programs / "pytest", *options, *suites, cwd=ROOT, **server)

@@ -155,6 +155,7 @@ def test_a_message_id_that_is_the_id_of_another_task(remote):
     assert [task.task_id for task in remote.tasks(limit=10)] == [second, first]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_handler_sends_where_its_token_may_not(remote):
     """Its task fails, and the worker goes on."""

@@ -464,6 +464,7 @@ def test_2_14_receive_all_stores_all_or_none(queue, unchanged):
     assert queue.receive_all([], AUTH) == []
 
 
+@pytest.mark.slow
 def test_2_14_receive_all_takes_10_000_messages(queue, unchanged):
     """10,000 messages are stored at once and claimed in their order; one more is refused."""
     messages = [envelope(f"m-{number}", payload={}) for number in range(10_001)]

@@ -504,6 +504,7 @@ def test_7_5_wait_returns_soon(queue, open_queue, claimed):
     assert time.monotonic() - ended_at[0] < 20
 
 
+@pytest.mark.slow
 def test_7_5_many_can_wait(database_url, clock):
     """Coroutines that wait hold no thread and no connection: 200 of them do not keep one from working."""
 

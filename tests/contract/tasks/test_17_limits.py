@@ -216,6 +216,7 @@ def test_17_7_a_claim_of_several_queues_keeps_its_order(queue):
     assert [claim.queue for claim in claims(queue, *names)] == ["mail", "sms", "default"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"running": 1}, {"rate": "1/second", "running": 5}, {"rate": "20/second"}], ids=str)
 def test_17_7_a_worker_waits_for_a_limit_without_spinning(engine, limits):
     """With one poll a second and no wake-ups, 60 tasks of a queue that runs one at a time would not end in time."""

@@ -73,6 +73,7 @@ def test_5_10_what_cannot_be_resolved(queue, unchanged):
     assert queue.resolve(task_id, 1, by=AuthContext("boss"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, -1])
 def test_11_26_a_request_goes_on_once_no_failed_call_is_left(queue, order):
     """Below another call, and with a kept call among them."""

@@ -15,6 +15,7 @@ def queue(open_queue):
     return open_queue(principal="firm")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "payroll"])
 def test_11_21_a_retry_keeps_what_came_after_the_failure(queue, key):
     """Also through a retry that fails again, and one that has to wait for its key."""
@@ -80,6 +81,7 @@ def test_11_21_where_arguments_cannot_decide_it_takes_a_name(queue, hides):
     assert attention(queue) == {"steps_differ": 1}
 
 
+@pytest.mark.slow
 def test_11_21_a_kept_sleep_never_ends_early_and_is_not_slept_twice(queue, clock):
     bank, mailed_at = Bank("ann"), {}
 

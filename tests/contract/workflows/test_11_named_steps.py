@@ -265,6 +265,7 @@ def release(*, has_names, is_changed, effects):
     return app
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_names", [True, False])
 def test_11_27_ten_open_requests_meet_a_deploy_as_doctor_predicts(queue, command, monkeypatch, unchanged, has_names):
     """The rehearsal stores nothing, takes no step, and stops at the last stored one."""

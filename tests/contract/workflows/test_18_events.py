@@ -185,6 +185,7 @@ def test_18_5_a_test_can_supply_events(queue):
     assert task.result == {"cents": 5}
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_18_5_a_script_waits_for_what_the_command_emits(queue, command, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
@@ -217,6 +218,7 @@ def test_18_5_a_token_emits_where_it_may_send(queue, database_url, clock, monkey
         assert go_on(worker, task_id).result == {"cents": 5}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [30, pytest.param(1_000, marks=pytest.mark.release(part="soaks"))])
 def test_18_3_each_request_ends_once_and_rightly(queue, shop, clock, count):
     """Events come early, in time, twice, at the moment of expiry, or never."""
