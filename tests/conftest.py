@@ -20,6 +20,7 @@ pytest_plugins = [
     "tests.plugins.agents",
     "tests.plugins.compiled_statements",
     "tests.plugins.databases",
+    "tests.plugins.garbage",
     "tests.plugins.leftovers",
     "tests.plugins.queues",
     "tests.plugins.repeats",

@@ -1,7 +1,6 @@
 """A queue that nobody closes gives up its connections once nothing refers to it (clause 9.2)."""
 
 import asyncio
-import gc
 
 import pytest
 import sqlalchemy as sa
@@ -10,8 +9,8 @@ from recovery import AsyncQueue, Queue, Receiver
 
 
 @pytest.fixture
-def open_connections():
-    """The connections that pools have opened and not closed. Only reference counting frees objects meanwhile."""
+def open_connections(no_garbage_collection):
+    """The connections that pools have opened and not closed."""
     connections = set()
     listeners = {
         "connect": lambda driver, _: connections.add(driver),
@@ -19,9 +18,7 @@ def open_connections():
     }
     for event, listener in listeners.items():
         sa.event.listen(sa.Pool, event, listener)
-    gc.disable()
     yield connections
-    gc.enable()
     for event, listener in listeners.items():
         sa.event.remove(sa.Pool, event, listener)
 

@@ -6,9 +6,10 @@ import pytest
 
 from tests.http.webhooks import github, post
 from tests.plugins.commands import line, on_sqlite
+from tests.plugins.garbage import reaches_recursion_limit
 from tests.plugins.service import Visitor
 
-pytestmark = on_sqlite
+pytestmark = [on_sqlite, reaches_recursion_limit]
 VALUES = pytest.mark.parametrize(
     ("value", "limit"), [("[" * 100_000 + "]" * 100_000, "32 levels"), ("9" * 5_000, "1.8e308")], ids=["deep", "long"]
 )

@@ -13,6 +13,7 @@ import pytest
 from recovery import Queue, migrate
 from tests.plugins.commands import SHORT_LEASE_SECONDS, living, on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
+from tests.plugins.garbage import reaches_recursion_limit
 from tests.plugins.service import Api
 
 MESSAGE = {"to": "default", "message_id": "m-1", "payload": {"n": 1}}
@@ -192,6 +193,7 @@ def test_a_worker_with_a_token_works(command, tokens):
 
 
 @on_sqlite
+@reaches_recursion_limit
 def test_errors_say_what_to_do(command, tokens):
     """They name the field and the limit, and nothing is stored."""
     api = Api(command)

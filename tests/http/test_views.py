@@ -12,6 +12,7 @@ from recovery.http.views import bulk
 from recovery.operations import activity
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
+from tests.plugins.garbage import reaches_recursion_limit
 from tests.plugins.service import Visitor
 from tests.plugins.steps import started
 
@@ -87,6 +88,7 @@ def test_6_9_no_page_shows_or_changes_what_is_not_theirs(api, firm, unchanged):
 
 
 @pytest.mark.slow
+@reaches_recursion_limit
 def test_a_form_sent_twice_gives_one_task(api, queue):
     shop = Visitor(api, "shop", sends_to=["code"])
     form = shop.hidden | {"to": "code", "text": "Fix\r\n</textarea><evil>"}

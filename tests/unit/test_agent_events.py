@@ -10,6 +10,7 @@ from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.agent import result_of
 from recovery.agents.coding.failures import obstacle
 from recovery.agents.coding.profiles import PROFILES, events
+from tests.plugins.garbage import reaches_recursion_limit
 from tests.unit.agent_output import RECORDED
 
 
@@ -151,6 +152,7 @@ def damaged(value, chance):
 
 
 @pytest.mark.slow
+@reaches_recursion_limit
 def test_any_output_gives_a_report_that_can_be_stored():
     """Events with wrong types in any place, cut off, between random bytes."""
     chance = random.Random(1)

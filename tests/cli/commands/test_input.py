@@ -10,6 +10,7 @@ import pytest
 from recovery import Queue
 from recovery.cli.input.files import has_unread_input
 from tests.plugins.commands import line, on_sqlite
+from tests.plugins.garbage import reaches_recursion_limit
 
 
 def payloads(command):
@@ -65,6 +66,7 @@ def test_a_list_from_powershell(command):
 
 
 @on_sqlite
+@reaches_recursion_limit
 def test_a_refusal_names_the_true_cause(command):
     causes = {
         b'{"payload": {"name": "Zo\xeb"}}': "not text in UTF-8",
