@@ -166,14 +166,9 @@ def check_incident(shop, concern):
         assert largest.count == pytest.approx(shop.failed[largest.function], rel=0.2 if largest.is_estimate else 0)
 
 
-SEEDS = [
-    pytest.param(0, marks=pytest.mark.slow),
-    *(pytest.param(seed, marks=pytest.mark.release(part="soaks")) for seed in range(1, 10)),
-]
-
-
+@pytest.mark.release(part="soaks")
 @pytest.mark.parametrize("incident", EXPECTED_KINDS)
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", range(10))
 def test_8_14_attention_names_the_incident_and_nothing_else(database_url, monkeypatch, seed, incident):
     monkeypatch.setattr(workload, "EXACT_TASKS", 300)
     monkeypatch.setattr(failure_groups, "EXACT_FAILURES", 100)

@@ -3,13 +3,14 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 from pathlib import Path
 from shutil import which
 
-from tests.plugins.commands import ROOT
+from tests.plugins.commands import ROOT, STARTS_PROCESSES, forked_command
 
 PATIENCE_SECONDS = 120.0
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -17,20 +18,32 @@ FILE_NAME = re.compile(r"# (\w+\.py)\n")
 INSTEAD = {
     "make": 'exec {make} --dry-run --directory="$ROOT" "$@" > /dev/null',
     "pip": '[ "$1" = install ]',
-    "recovery": 'case $1 in bench|torture) exec {recovery} "$@" --help > /dev/null;; *) exec {recovery} "$@";; esac',
+    "recovery": """case $1 in
+        bench|torture) exec {short_command} "$@" --help > /dev/null;;
+        {long_verbs}) exec {recovery} "$@";;
+        *) exec {short_command} "$@";;
+    esac""",
 }
 """Programs that stand in for others, so that nothing is installed or measured."""
 
 
-def run(language, text, folder):
-    """Run a block, and return what it prints. What runs in the background then is killed."""
+def run(language, text, folder, *, use_fork_server=False):
+    """Run a block, and return what it prints. What runs in the background then is killed.
+
+    With `use_fork_server`, short commands do not start a new interpreter, which takes most of their time.
+    """
     programs = folder / ".programs"
     programs.mkdir(exist_ok=True)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    recovery = which("recovery", path=path)
+    words = {
+        "make": which("make"),
+        "recovery": recovery,
+        "short_command": shlex.join(forked_command()) if use_fork_server else recovery,
+        "long_verbs": "|".join(STARTS_PROCESSES),
+    }
     for name, script in INSTEAD.items():
-        (programs / name).write_text(
-            f"#!/bin/sh\n{script.format(make=which('make'), recovery=which(name, path=path))}\n"
-        )
+        (programs / name).write_text(f"#!/bin/sh\n{script.format_map(words)}\n")
         (programs / name).chmod(0o700)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("RECOVERY_", "COLUMNS"))}
     environment |= {

@@ -31,19 +31,20 @@ def blocks():
 
 
 @pytest.mark.parametrize("found", list(blocks()))
-def test_a_page(tmp_path, found):
+@pytest.mark.parametrize("use_fork_server", [True, pytest.param(False, marks=pytest.mark.release(part="repeats"))])
+def test_a_page(tmp_path, found, use_fork_server):
     """Every block succeeds, and prints what the page says."""
     for language, text in found:
         lines = text.splitlines()
         if language == "python" and (named := FILE_NAME.match(text)):
             (tmp_path / named[1]).write_text(text)
         if language == "python" or not any(line.startswith("$ ") for line in lines):
-            run(language, text, tmp_path)
+            run(language, text, tmp_path, use_fork_server=use_fork_server)
             continue
         commands = [line[2:] for line in lines if f"{line} ".startswith(("$ ", "> "))]
         expected = "\n".join(line for line in lines if not f"{line} ".startswith(("$ ", "> ")))
         pattern = ".*".join(map(re.escape, expected.strip().split("…")))
-        printed = run(language, "\n".join(commands), tmp_path).strip()
+        printed = run(language, "\n".join(commands), tmp_path, use_fork_server=use_fork_server).strip()
         assert re.fullmatch(pattern, printed, re.DOTALL), f"{text}\nprinted:\n{printed}"
 
 

@@ -51,7 +51,8 @@ def installed(tmp_path_factory):
     return install
 
 
-@pytest.mark.parametrize("source", [wheel, pytest.param(git_url, marks=pytest.mark.release(part="versions"))])
+@pytest.mark.release(part="versions")
+@pytest.mark.parametrize("source", [wheel, git_url])
 def test_a_message_goes_its_whole_way(installed, source, empty_url, tmp_path):
     """Migrate, send, work and deliver; then the contention benchmark on the same database."""
     recovery = partial(run, installed(source), cwd=tmp_path, RECOVERY_URL=empty_url)
