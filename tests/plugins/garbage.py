@@ -5,12 +5,12 @@ import gc
 import pytest
 
 reaches_recursion_limit = pytest.mark.usefixtures("no_garbage_collection")
-"""If a collection starts near the limit, its finalizers raise RecursionError, and pytest fails the test for that."""
+"""If garbage is collected near the recursion limit, finalizers can raise RecursionError, which fails the test."""
 
 
 @pytest.fixture
 def no_garbage_collection():
-    """Only reference counting frees objects during the test."""
+    """Turn the garbage collector off during the test. Reference counting still frees objects."""
     gc.disable()
     yield
     gc.enable()

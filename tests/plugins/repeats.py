@@ -1,4 +1,4 @@
-"""To keep CI short, some slow tests run there only on SQLite. The release check repeats them on PostgreSQL."""
+"""To save time, CI runs some slow tests only on SQLite. The release check repeats them on PostgreSQL."""
 
 from pathlib import Path
 
@@ -28,7 +28,7 @@ def is_in_repeated_path(item):
 
 
 def repeats_sqlite_test(item):
-    """Return whether this is the PostgreSQL run of a test for both databases."""
+    """Return whether this is the PostgreSQL run of a test that also runs on SQLite."""
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     chooses_backend = any("backend" in marker.args[0] for marker in item.iter_markers("parametrize"))
     return parameters.get("backend") == "postgresql" and not chooses_backend

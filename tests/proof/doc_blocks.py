@@ -28,9 +28,9 @@ INSTEAD = {
 
 
 def run(language, text, folder, *, use_fork_server=False):
-    """Run a block, and return what it prints. What runs in the background then is killed.
+    """Run a block, and return its output. Its background processes are killed when it ends.
 
-    With `use_fork_server`, short commands do not start a new interpreter, which takes most of their time.
+    With `use_fork_server`, short commands are forked from a running process, which saves Python's start-up time.
     """
     programs = folder / ".programs"
     programs.mkdir(exist_ok=True)

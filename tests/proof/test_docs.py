@@ -25,16 +25,16 @@ PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 def blocks():
     """Return each page that has something to run, with its blocks."""
     for page in PAGES:
-        found = BLOCK.findall(page.read_text())
-        if found:
-            yield pytest.param(found, id=str(page.relative_to(ROOT)))
+        code_blocks = BLOCK.findall(page.read_text())
+        if code_blocks:
+            yield pytest.param(code_blocks, id=str(page.relative_to(ROOT)))
 
 
-@pytest.mark.parametrize("found", list(blocks()))
+@pytest.mark.parametrize("code_blocks", list(blocks()))
 @pytest.mark.parametrize("use_fork_server", [True, pytest.param(False, marks=pytest.mark.release(part="repeats"))])
-def test_a_page(tmp_path, found, use_fork_server):
+def test_a_page(tmp_path, code_blocks, use_fork_server):
     """Every block succeeds, and prints what the page says."""
-    for language, text in found:
+    for language, text in code_blocks:
         lines = text.splitlines()
         if language == "python" and (named := FILE_NAME.match(text)):
             (tmp_path / named[1]).write_text(text)

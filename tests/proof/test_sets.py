@@ -56,7 +56,7 @@ def test_make_test_has_every_race(collected):
 
 
 def test_ci_runs_on_sqlite_what_the_release_check_repeats_on_postgresql(collected):
-    """Checks that no test leaves CI entirely because it runs only on PostgreSQL."""
+    """A test that runs only on PostgreSQL must stay in CI."""
     paths = tuple(f"tests/{path}" for path in REPEATED_PATHS)
     tests = [(name.partition("[")[0], *details) for name, *details in collected if name.startswith(paths)]
     repeated = {name for name, _, markers in tests if markers.get("release") == "repeats"}

@@ -1,7 +1,6 @@
 """Retry, the failure hooks and Sentry (clauses 4.16, 4.22, 4.23 and 4.28)."""
 
 import asyncio
-import gc
 import random
 import threading
 import weakref
@@ -159,7 +158,7 @@ class Picture:
 @only_sqlite
 @pytest.mark.parametrize("kind", [KeyError, Postponed, Later, Retry])
 @pytest.mark.parametrize("has_hook", [False, True])
-def test_4_28_a_failed_attempt_frees_its_variables(shop, way, kind, has_hook):
+def test_4_28_a_failed_attempt_frees_its_variables(shop, way, kind, has_hook, no_garbage_collection):
     """It needs no garbage collection for that."""
     pictures = []
 
@@ -172,12 +171,8 @@ def test_4_28_a_failed_attempt_frees_its_variables(shop, way, kind, has_hook):
     if has_hook:
         failures_of(way.app)
     shop.send(convert.message())
-    gc.disable()
-    try:
-        run_claimable(shop, way.app)
-        assert pictures[0]() is None
-    finally:
-        gc.enable()
+    run_claimable(shop, way.app)
+    assert pictures[0]() is None
 
 
 @pytest.fixture
