@@ -123,10 +123,10 @@ class TaskOptions(TypedDict, total=False):
     timeout_seconds: Duration | None
     backoff: Backoff | Duration | None
     permanent: type[Exception] | tuple[type[Exception], ...]
-    keep: Duration | str | None
+    keep: Duration | None
     check_arguments: CheckArguments
     cron: str | None
-    every: Duration | str | None
+    every: Duration | None
     zone: str
     missed: str
     overlap: bool
@@ -336,10 +336,10 @@ class App:
         timeout_seconds: Duration | None = None,
         backoff: Backoff | Duration | None = None,
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
-        keep: Duration | str | None = None,
+        keep: Duration | None = None,
         check_arguments: CheckArguments = "raise",
         cron: str | None = None,
-        every: Duration | str | None = None,
+        every: Duration | None = None,
         zone: str = "UTC",
         missed: str = ONCE,
         overlap: bool = False,
@@ -568,7 +568,7 @@ def _checked_defaults(defaults: Mapping[str, Any] | None) -> dict[str, Any]:
 
 
 def _message_defaults(
-    priority: int, expires_in: Duration | None, reply_to: ReplyTo, keep: Duration | str | None
+    priority: int, expires_in: Duration | None, reply_to: ReplyTo, keep: Duration | None
 ) -> MessageOptions:
     try:
         defaults: MessageOptions = {"priority": OPTIONS["priority"].rule.check(priority, "priority")}
@@ -585,7 +585,7 @@ def _message_defaults(
 def _checked_times(
     function: TaskFunction[..., ..., Any],
     cron: str | None,
-    every: Duration | str | None,
+    every: Duration | None,
     zone: str,
     missed: str,
     overlap: bool,

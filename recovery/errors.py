@@ -147,6 +147,23 @@ class CallFailed(RecoveryError):
         self.step = step
 
 
+class TaskFailed(RecoveryError):
+    """Raised by `result` if a task has failed, was cancelled, has expired or has exceeded a limit of its chain.
+
+    `state` and `reason` say how the task ended. If it was retried, they and `task_id` describe its latest retry. The
+    reason may quote the payload, so the message has only its exception class and location.
+    """
+
+    default_text = "The task ended without a result."
+
+    def __init__(self, task_id: str = "", state: str = "failed", reason: str = "", *, origin: str = "") -> None:
+        ending = f"{state} ({origin})" if origin else state
+        super().__init__(f"The task has ended as {ending}. To see why, run: recovery show {task_id[:12]}")
+        self.task_id = task_id
+        self.state = state
+        self.reason = reason
+
+
 class BatchFailed(RecoveryError):
     """A message in a batch was refused. The messages before it are stored.
 

@@ -16,6 +16,8 @@ from recovery.model.messages import Access, Task
 from recovery.model.validation import checked_names, checked_text
 
 WAIT_SECONDS_MAX: Final = 60.0
+OPTIONAL_DURATION: Final[Schema] = {"type": ["number", "string", "null"]}
+"""The type of a duration that may be null."""
 PAYLOAD: Final[Schema] = {"type": "object", "description": "The JSON object passed to the worker."}
 OPTIONS: Final[dict[str, Schema]] = {
     **{name: described(option.rule.schema, option.description) for name, option in options.OPTIONS.items()},
@@ -74,4 +76,4 @@ FOLLOWING: Final = Field(ref("Following"), lambda value, _, context: message_of(
 THEN: Final = list_field(FOLLOWING).described("Follow-up messages, stored in the same transaction as the result.")
 RETRYABLE: Final = FLAG.described("false: the failure is permanent, so make no further attempt.")
 BEGAN: Final = FLAG.described("false: the worker never started the task.")
-DELAY: Final = Field({"type": ["number", "null"], "minimum": 0}).described("Seconds until it is claimable again.")
+DELAY: Final = Field(OPTIONAL_DURATION | {"minimum": 0}).described("Seconds until it is claimable again.")

@@ -14,6 +14,7 @@ Schema: TypeAlias = dict[str, Any]
 TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 STRING: Final[Schema] = {"type": "string"}
 NUMBER: Final[Schema] = {"type": "number"}
+DURATION: Final[Schema] = {"type": ["number", "string"]}
 INTEGER: Final[Schema] = {"type": "integer"}
 BOOLEAN: Final[Schema] = {"type": "boolean"}
 KEY: Final = TEXT_KEY.schema

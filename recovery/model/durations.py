@@ -22,6 +22,8 @@ UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for na
 """The length in seconds of each time unit, keyed by its lower-case spellings."""
 NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]{1,20})?"
 _SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
+CHARACTERS_MAX: Final = 200
+"""The length beyond which a text is not a duration. Parsing megabytes would take minutes."""
 AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. Add one, as in 1h30m."
 
 
@@ -30,6 +32,8 @@ def parse_duration(text: str, unit: str = "seconds") -> float:
 
     A plain number, such as `90`, is taken to be in that unit already.
     """
+    if len(text) > CHARACTERS_MAX:
+        raise ValueError(f"Write a time like 30s, 5m or 1h30m, with at most {CHARACTERS_MAX} characters.")
     if (seconds := exact_span(text)) is not None:
         return float(seconds / UNIT_SECONDS[unit])
     with suppress(ValueError):
@@ -56,7 +60,7 @@ def exact_span(text: str) -> Fraction | None:
 
     The unit `M` is rejected, because it could mean either minutes or months.
     """
-    parts = _SPAN_PART.findall(text := text.strip())
+    parts = _SPAN_PART.findall(text := text.strip()) if len(text) <= CHARACTERS_MAX else []
     if (
         not parts
         or _SPAN_PART.sub("", text)

@@ -63,19 +63,9 @@ def integer(low: int, high: int) -> Rule:
 
 
 def seconds(low: float, high: float) -> Rule:
-    """Return a validation rule for a duration from `low` to `high` seconds, given as a number or a timedelta."""
-    return Rule(partial(checked_seconds, low=low, high=high), {"type": "number", "minimum": low, "maximum": high})
-
-
-def span(low: float, high: float) -> Rule:
     """Return a validation rule for a duration from `low` to `high` seconds. It also accepts text such as `1h30m`."""
-
-    def check(value: object, name: str) -> float:
-        if isinstance(value, str) and (value := parse_span(value)) is None:
-            raise InvalidEnvelope(f"Write {name} with a unit, like 90s, 5m, 1h30m or 2d, or as seconds.", field=name)
-        return checked_seconds(value, name, low, high)
-
-    return Rule(check, {"type": ["number", "string"], "minimum": low, "maximum": high})
+    schema = {"type": ["number", "string"], "minimum": low, "maximum": high}
+    return Rule(partial(checked_seconds, low=low, high=high), schema)
 
 
 def one_of(choices: Sequence[str]) -> Rule:

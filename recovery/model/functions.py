@@ -69,7 +69,7 @@ class MessageOptions(TypedDict, total=False):
     if_open: IfOpen
     budget_usd: float
     title: str
-    keep: Duration | str | None
+    keep: Duration | None
 
 
 class Sender(Protocol):

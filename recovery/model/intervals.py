@@ -7,11 +7,11 @@ from typing import Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.cron import Cron, Elapsed
-from recovery.model.fields import span
 from recovery.model.messages import Duration
 from recovery.model.options import EXPIRES_IN_MAX
+from recovery.model.validation import checked_seconds
 
-EVERY: Final = span(5.0, EXPIRES_IN_MAX)
+EVERY_SECONDS_MIN: Final = 5.0
 PREFIX: Final = "@every "
 """The prefix that marks a schedule's stored cron expression as an interval, as in `@every 90s`."""
 
@@ -27,7 +27,7 @@ class Interval:
 
     def __init__(self, every: object) -> None:
         """Validate the interval. Raises InvalidEnvelope unless it is a whole number of seconds within the limits."""
-        seconds = EVERY.check(every, "every")
+        seconds = checked_seconds(every, "every", EVERY_SECONDS_MIN, EXPIRES_IN_MAX)
         if not seconds.is_integer():
             raise InvalidEnvelope("every must be a whole number of seconds.", field="every")
         self.seconds = int(seconds)
@@ -64,7 +64,7 @@ def stored_times(expression: str, zone: str) -> Times:
     return Interval(expression.removeprefix(PREFIX)) if is_interval(expression) else Cron(expression, zone)
 
 
-def checked_times(cron: str | None, every: Duration | str | None, zone: str) -> Times:
+def checked_times(cron: str | None, every: Duration | None, zone: str) -> Times:
     """Validate a schedule's `cron`, `every` and `zone`, and return a `Cron` or an `Interval`.
 
     Raises InvalidEnvelope.

@@ -16,7 +16,7 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.carrying import CARRIED
 from recovery.model.durations import ago
-from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds, span
+from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
 from recovery.model.traces import TRACEPARENT
@@ -104,7 +104,7 @@ class Options:
     )
     keep: float | None = option(
         None,
-        span(KEEP_SECONDS_MIN, TIME_MAX),
+        seconds(KEEP_SECONDS_MIN, TIME_MAX),
         "Delete the task this long after it is done, like 1h. From a minute up to the retention, which is the default.",
         is_content=False,
     )

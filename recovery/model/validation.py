@@ -112,10 +112,10 @@ def checked_int(value: object, field: str, low: int, high: int, error: type[Reco
 def checked_seconds(
     value: object, field: str, low: float, high: float, error: type[RecoveryError] = InvalidEnvelope
 ) -> float:
-    """Convert a number or a timedelta to seconds, and check its range. Raises InvalidEnvelope by default."""
-    value = value if type(value) is float else as_seconds(value)
+    """Convert a duration (clause 2.8) to seconds, and check its range. Raises InvalidEnvelope by default."""
+    value = value if type(value) is float else as_seconds(value, field, error)
     if type(value) is not int and type(value) is not float:
-        raise _refusal(field, "must be an int or a float of seconds, or a timedelta", error=error)
+        raise _refusal(field, 'must be an int or a float of seconds, a timedelta, or a text like "10m"', error=error)
     if not low <= value <= high:  # False for NaN, too.
         raise _refusal(field, f"must be from {low} to {high} seconds", high if value > low else low, error)
     return value + 0.0

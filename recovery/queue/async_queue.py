@@ -20,7 +20,7 @@ from recovery.model.messages import Ack, Actor, AuthContext, Dispatched, Duratio
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
 from recovery.queue.joining import AsyncBind, AsyncJoined
-from recovery.queue.queue import NOT_ENDED, Queue, pauses
+from recovery.queue.queue import NOT_ENDED, Queue, pauses, result_of
 from recovery.queue.receiver import Receiver
 from recovery.queue.waking import CANCELLATIONS, AsyncAlarm
 from recovery.repositories.receipts import Apply
@@ -212,6 +212,10 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
                     stack.enter_context(self._sync.runtime.watch_end(task_id, alarm.wake))
                 await alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
+
+    async def result(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Any:
+        """Wait for a task to end and return its result, like `Queue.result`. Raises TaskFailed if it has none."""
+        return result_of(await self.wait(task_id, timeout_seconds, by))
 
     async def dispatch_once(
         self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None

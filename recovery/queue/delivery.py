@@ -38,7 +38,7 @@ class NotAccepted(RecoveryError):
 
     def __init__(self, sentence: str, delay: Duration = 0.0) -> None:
         super().__init__(sentence)
-        self.delay = as_seconds(delay)
+        self.delay: float = as_seconds(delay, "delay")
 
 
 @dataclass(frozen=True, slots=True)

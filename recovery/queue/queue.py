@@ -13,7 +13,9 @@ from typing import Any, Final, Self, Unpack, cast, overload
 import sqlalchemy as sa
 
 from recovery.compat.sessions import HasSession
-from recovery.errors import BatchFailed, Misconfigured, StatementFailed
+from recovery.errors import BatchFailed, Misconfigured, StatementFailed, TaskFailed
+from recovery.model import states
+from recovery.model.failures import origin_of
 from recovery.model.messages import (
     Ack,
     Actor,
@@ -137,6 +139,13 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
                 alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
 
+    def result(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Any:
+        """Wait for a task to end, as `wait` does, and return its result.
+
+        Raises TaskFailed, which has the task's `state` and `reason`, if the task has ended in any state but `done`.
+        """
+        return result_of(self.wait(task_id, timeout_seconds, by))
+
     def dispatch_once(
         self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None
     ) -> Dispatched | None:
@@ -237,6 +246,13 @@ class PrincipalMethods(Methods):
 
 
 NOT_ENDED: Final = "The task has not ended yet. Wait again, or check its status with: recovery show"
+
+
+def result_of(task: Task) -> Any:
+    """Return the result of a task that has ended. Raises TaskFailed unless the task is done."""
+    if task.state != states.DONE:
+        raise TaskFailed(task.task_id, task.state, task.reason or "", origin=origin_of(task.reason))
+    return task.result
 
 
 def wait_until(timeout_seconds: Duration) -> float:

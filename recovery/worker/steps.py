@@ -47,7 +47,7 @@ class CallOptions(TypedDict, total=False):
     priority: int
     max_attempts: int
     title: str
-    keep: Duration | str
+    keep: Duration
 
 
 @dataclass

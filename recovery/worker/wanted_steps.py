@@ -64,9 +64,9 @@ def wait_for(
     )
 
 
-def sleep(name: str | None, seconds: Duration) -> WantedStep:
+def sleep(name: str | None, duration: Duration) -> WantedStep:
     """Describe the workflow step for `task.sleep()`."""
-    seconds = as_seconds(seconds)
+    seconds = as_seconds(duration)
     return WantedStep(
         StepKind.SLEEP,
         _checked_name(name),

@@ -147,7 +147,8 @@ class Worker(FormerWorkerMethods):
         check_sessions(queue, callees)
         check_deadlines(queue, routes)
         check_keep(queue, routes)
-        self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
+        grace = as_seconds(grace_seconds, "grace_seconds", Misconfigured)
+        self.execution_state = self._state_class(queue, self.slots, owner, grace)
         self._install_overrides()
         self.queues = self.execution_state.queues
         self._heartbeat = Heartbeat(self.execution_state, self.chores)

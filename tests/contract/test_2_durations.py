@@ -1,4 +1,4 @@
-"""Durations take a timedelta, and times any subclass of datetime (clause 2.8)."""
+"""Durations take a timedelta or a text, and times any subclass of datetime (clause 2.8)."""
 
 import asyncio
 import inspect
@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from recovery import App, Backoff, InvalidEnvelope, Message, Misconfigured, Settings
-from recovery.handlers import Later, Postponed
+from recovery.handlers import Later, Postponed, Retry
 from recovery.testing import run_claimable, run_request, sent
 from recovery.worker import Worker
 from tests.plugins.databases import only_sqlite
@@ -71,7 +71,7 @@ def test_2_8_a_timedelta_is_the_same_message_as_its_seconds(queue, clock):
     ("options", "text"),
     [
         ({"delay": -MINUTE}, "delay must be from 0"),
-        ({"delay": datetime.now(UTC)}, "seconds, or a timedelta"),
+        ({"delay": datetime.now(UTC)}, "seconds, a timedelta, or a text"),
         ({"run_at": MINUTE}, "timedelta as delay="),
         ({"deadline": MINUTE}, "timedelta as expires_in="),
         ({"run_at": Moment(2030, 1, 1)}, "time zone"),
@@ -142,3 +142,69 @@ def test_2_8_steps_and_approvals_take_a_timedelta(queue, clock):
     run_claimable(queue, app)
     assert run_request(queue, app, task_id, answers={"ann": "yes"}).result == ["yes", "paid"]
     assert clock.now >= 1120
+
+
+@pytest.mark.parametrize("minute", ["1m", "60", " 1 minute ", "0.5m30s"])
+def test_2_8_every_duration_can_be_a_text(open_queue, clock, minute):
+    names = ("lease_seconds", "delivery_lease_seconds", "busy_seconds", "backoff", "delivery_backoff")
+    queue = open_queue(principal="shop", **dict.fromkeys(names, minute), retention_seconds="10d")
+    assert [getattr(queue.settings, name) for name in names] == [60, 60, 60, Backoff(60), Backoff(60)]
+    assert Backoff(minute, 2, "3m") == Backoff(60, 2, 180)
+    assert Later(minute).seconds == Retry(minute).seconds == Postponed(seconds=minute).seconds == 60
+
+    options = ("delay", "expires_in", "keep")
+    task_id = queue.send("default", {}, message_id="m", **dict.fromkeys(options, 60)).task_id
+    assert queue.send("default", {}, message_id="m", **dict.fromkeys(options, minute)).duplicate
+    clock.advance(minute)
+    queue.fail(queue.claim("w"), "no", delay="1s")
+    assert queue.task(task_id).available_at == clock.now + 1
+    queue.cancel(task_id)
+    assert queue.task(queue.retry(task_id, expires_in=minute).task_id).deadline == clock.now + 60
+    assert queue.access(queue.create_token("web", sends_to=["q"], expires_in=minute)).expires_at == clock.now + 60
+    assert queue.create_webhook("hook", kind="github", to="q", expires_in=minute).expires_in == 60
+    assert queue.add_schedule("poll", Message("q", {}), every=minute).cron == "@every 60s"
+
+
+@only_sqlite
+def test_2_8_functions_and_steps_take_a_text(queue, clock):
+    app = App(defaults={"timeout_seconds": "1m", "backoff": "2m", "expires_in": "1d"})
+    pay = app.task(lambda: "paid", name="pay", approval="ann", approval_valid_seconds="1m")
+
+    @app.task
+    async def slow():
+        clock.advance(61)
+        await asyncio.Event().wait()
+
+    @app.task(steps=True, timeout_seconds=None)
+    def order(task):
+        task.sleep("1m")
+        return [task.ask("ann", "Sure?", expires_in="1m"), task.call(pay.message(), delay="1m")]
+
+    task_id = queue.send(slow.message()).task_id
+    Worker(queue, app, grace_seconds="1m").step()
+    task = queue.task(task_id)
+    assert (task.last_error, task.available_at, task.deadline) == ("timed out after 60 s", clock.now + 120, 87_400)
+    queue.cancel(task_id)
+    assert run_request(queue, app, queue.send(order.message()).task_id, answers={"ann": "yes"}).result == [
+        "yes",
+        "paid",
+    ]
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [("soon", "like 30s"), ("1h30", "ambiguous"), ("nan", "like 30s"), ("1s" * 3_000_000, "at most 200 characters")],
+    ids=["word", "ambiguous", "nan", "6 MB"],
+)
+def test_2_8_a_text_that_is_no_duration_is_refused_by_name(queue, text, remedy):
+    for name in ("keep", "delay", "expires_in"):
+        with pytest.raises(InvalidEnvelope, match=f"^{name} .*{remedy}") as raised:
+            queue.send("q", {}, **{name: text})
+        assert raised.value.field == name
+    for name in ("timeout_seconds", "backoff", "expires_in", "keep", "every"):
+        with pytest.raises(Misconfigured, match=f"{name} .*{remedy}"):
+            App().task(lambda: None, name="f", **{name: text})
+    for name in ("timeout_seconds", "grace_seconds"):
+        with pytest.raises(Misconfigured, match=f"^{name} .*{remedy}"):
+            Worker(queue, lambda _: None, **{name: text})

@@ -16,6 +16,7 @@ from recovery.http.fields import (
     flag_in_query,
 )
 from recovery.http.inputs import (
+    OPTIONAL_DURATION,
     OPTIONS,
     VisibleTask,
     task_in_path,
@@ -41,11 +42,10 @@ routes: Final = Routes()
 Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, for the record.")]
 WARNINGS: Final = {"warnings": described(list_of(STRING), "What the retry may repeat or leave out.")}
 RETRIED: Final = object_of({"task": described(STRING, "The id of the retry."), "duplicate": BOOLEAN}, WARNINGS)
-OR_DEFAULT: Final = {"type": ["number", "null"]}
-EXPIRES_IN: Final = Field(OPTIONS["expires_in"] | OR_DEFAULT).described(
+EXPIRES_IN: Final = Field(OPTIONS["expires_in"] | OPTIONAL_DURATION).described(
     "By default a week, or as long as the original task had."
 )
-BUDGET: Final = Field(OPTIONS["budget_usd"] | OR_DEFAULT).described(
+BUDGET: Final = Field(OPTIONS["budget_usd"] | {"type": ["number", "null"]}).described(
     "A new budget for the whole request. Operators only."
 )
 RESULT: Final = ANY.described("The result to record, which can be null. Omit this field to close the task.")

@@ -38,9 +38,9 @@ from recovery.http.requests import (
 )
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
+    DURATION,
     INTEGER,
     KEY,
-    NUMBER,
     STRING,
     list_of,
     schema_of,
@@ -105,7 +105,7 @@ FIELDS_BY_KIND: Final[dict[str, Fields]] = {
         "choices": Field(list_of(KEY)),
         "expires_in": EXPIRES_IN,
     },
-    StepKind.SLEEP: {"seconds": Field(NUMBER).described("For `sleep`.")},
+    StepKind.SLEEP: {"seconds": Field(DURATION).described("For `sleep`.")},
     StepKind.WAIT: {
         "events": Field(list_of(KEY)).described("For `wait_for`: the names of the events."),
         "sender": Field(KEY).described("For `wait_for`: accept events only from this sender."),
@@ -248,7 +248,7 @@ def add_once(
 
 
 DECISION: Final = routes.named("Decision", schema_of(Decision))
-VALID_SECONDS: Final = checked_by(NUMBER, lambda value, name: checked_seconds(value, name, 0.001, TIME_MAX))
+VALID_SECONDS: Final = checked_by(DURATION, lambda value, name: checked_seconds(value, name, 0.001, TIME_MAX))
 
 
 @routes.add("POST", "/claims/approval", {200: ("If there is no `approval`, the claim has ended.", DECISION)})

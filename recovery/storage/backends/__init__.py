@@ -118,8 +118,8 @@ def open_engine(
     """
     parsed = parse_url(url)
     backend = backend_of_url(parsed)
-    busy_seconds = as_seconds(busy_seconds)
-    engine = backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds)
+    wait_seconds = as_seconds(busy_seconds, "busy_seconds", Misconfigured)
+    engine = backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=wait_seconds)
     if parsed in _credential_sources:
         backend.connect_like(engine, *_credential_sources[parsed])
     return prepare_engine(engine)
@@ -162,7 +162,8 @@ def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Du
     """
     parsed = parse_url(url)
     try:
-        engine = backend_of_url(parsed).async_engine(parsed, pool_size=pool_size, busy_seconds=as_seconds(busy_seconds))
+        wait_seconds = as_seconds(busy_seconds, "busy_seconds", Misconfigured)
+        engine = backend_of_url(parsed).async_engine(parsed, pool_size=pool_size, busy_seconds=wait_seconds)
     except ImportError as error:
         driver = backend_of_url(parsed).async_library
         raise Misconfigured(f"An AsyncEngine needs greenlet and its driver: pip install greenlet {driver}") from error

@@ -33,7 +33,8 @@ class Callee:
         self.handler = route.handler
         self.backoff = route.backoff
         self.permanent = route.permanent
-        self.timeout_seconds = as_seconds(timeout_seconds if route.timeout_seconds is None else route.timeout_seconds)
+        timeout = timeout_seconds if route.timeout_seconds is None else route.timeout_seconds
+        self.timeout_seconds: float | None = as_seconds(timeout, "timeout_seconds", Misconfigured)
         self.is_async = any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
         self.awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
         self.is_program = getattr(self.handler, "runs_program", None) is True
