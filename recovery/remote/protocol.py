@@ -19,7 +19,7 @@ from recovery.model.messages import Task
 
 T = TypeVar("T")
 
-PROTOCOL: Final = 7
+PROTOCOL: Final = 8
 STRICT_FIELDS: Final = 2
 """The first protocol version in which the service refuses an unknown field instead of ignoring it."""
 NAMED_STEPS: Final = 3
@@ -48,6 +48,8 @@ ARGUMENT_FILTER: Final = 7
 """The first protocol version that can filter tasks by an argument."""
 CARRIED_VALUES: Final = 7
 """The first protocol version that supports a message's carried context values and its `keep` option."""
+CANCEL_BY_KEY: Final = 8
+"""The first protocol version that can cancel tasks by their key."""
 REPORTED_SETTINGS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The names of the settings that the service reports to its clients in `GET /token`."""
 

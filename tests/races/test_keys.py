@@ -9,14 +9,14 @@ from itertools import pairwise
 import pytest
 import sqlalchemy as sa
 
-from recovery import Message
+from recovery import Fenced, Message
 from recovery.handlers import Finish
 from recovery.worker import Worker
 from recovery.worker.execution.completer import LOCKED_SECONDS
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, envelope
-from tests.races.conftest import PATIENCE_SECONDS
+from tests.races.conftest import PATIENCE_SECONDS, outcome
 
 
 def send(queue, name="new", key="k", **options):
@@ -326,3 +326,38 @@ def test_12_7_many_locked_keys_cost_one_wait(queue, engine, clock):
         queue.on(connection).receive_all([envelope(f"second of {key}", key=key) for key in keys], AUTH)
         assert queue.claim("w").task_id == successor
     assert len(timeouts) == 1
+
+
+def cancel_by_key(queue):
+    return queue.cancel(queue="default", key="k", by=AUTH)
+
+
+def test_12_12_a_cancel_by_key_sees_the_task_that_got_the_key_meanwhile(queue, other, race, holder):
+    send(queue, "next")
+    send(queue, "last")
+    assert race(lambda methods: methods.finish(holder, 1), partial(cancel_by_key, other)) == (None, True)
+    assert states(queue) == ["done", "cancelled", "cancelled"]
+
+
+def test_12_12_a_cancel_by_key_sees_a_send_that_it_waited_for(queue, other, race, holder):
+    race(send, partial(cancel_by_key, other))
+    assert states(queue) == ["cancelled", "cancelled"]
+
+
+def test_12_12_a_finish_and_a_send_see_the_cancel_that_they_waited_for(queue, other, race, holder):
+    assert race(cancel_by_key, lambda: other.finish(holder, 1)) == (True, Fenced)
+    send(queue, "next")
+    race(cancel_by_key, lambda: send(other))
+    assert states(queue) == ["cancelled", "cancelled", "pending"]
+
+
+@pytest.mark.parametrize("rounds", [5, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
+def test_12_12_a_cancel_by_key_leaves_nothing_open_while_a_worker_passes_the_key_on(queue, other, rival, rounds):
+    def work():
+        while claim := other.claim("w"):
+            outcome(partial(other.finish, claim, 1))
+
+    for number in range(rounds):
+        for name in "abcd":
+            send(queue, f"{name}{number}")
+        assert rival.at_once(lambda: (cancel_by_key(queue), queue.has_open())[1], work) == (False, None)

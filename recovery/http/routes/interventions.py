@@ -13,7 +13,9 @@ from recovery.http.fields import (
     FLAG,
     TEXT,
     Field,
+    checked_by,
     flag_in_query,
+    in_path,
 )
 from recovery.http.inputs import (
     OPTIONAL_DURATION,
@@ -25,6 +27,7 @@ from recovery.http.problems import JsonResponse
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
     BOOLEAN,
+    KEY,
     STRING,
     described,
     list_of,
@@ -37,6 +40,7 @@ from recovery.model.messages import (
     Resolved,
     Task,
 )
+from recovery.model.validation import checked_text
 
 routes: Final = Routes()
 Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, for the record.")]
@@ -65,6 +69,17 @@ def cancel(
     """Cancel a task."""
     was_open = context.queue.cancel(task.task_id, by=actor(context.access), why=why, chain=chain)
     return JsonResponse({"task": task.task_id, "cancelled": was_open})
+
+
+@routes.add("POST", "/queues/{queue}/cancel", {200: ("Whether any task was open.", object_of({"cancelled": BOOLEAN}))})
+def cancel_by_key(
+    context: Context,
+    queue: Annotated[str, in_path("queue", "The name of the queue.", lambda name, *_: name)],
+    key: Annotated[str, checked_by(KEY, checked_text).described("The key that the tasks were sent with.").required()],
+    why: Why = None,
+) -> Response:
+    """Cancel your own open tasks that have a key."""
+    return JsonResponse({"cancelled": context.queue.cancel(queue=queue, key=key, by=actor(context.access), why=why)})
 
 
 @routes.add("POST", "/tasks/{task}/retry", {202: ("A new task.", RETRIED), 200: ("A retry is already open.", RETRIED)})

@@ -1,4 +1,4 @@
-"""Cancel a task, the open child tasks of a workflow, or all descendants of a task."""
+"""Cancel a task, the tasks with a key, the open child tasks of a workflow, or all descendants of a task."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from typing import Final
 
 import sqlalchemy as sa
 
+from recovery.errors import Misconfigured
 from recovery.model import states
 from recovery.model.encoding.canonical import retried_task_id
-from recovery.model.messages import Actor
+from recovery.model.messages import Actor, AuthContext
 from recovery.repositories.base import Repository
+from recovery.repositories.keys import KeyRepository, blocked_tasks, key_name
 from recovery.repositories.public import Units
 from recovery.repositories.rows import NumberedRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
@@ -54,15 +56,43 @@ class CancellationRepository(Repository):
         self.endings = EndingRepository(unit)
         self.lookups = LookupRepository(unit)
 
-    def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> TaskRow | None:
-        """Cancel a task, or its latest retry if it was retried.
-
-        Return the task's row as it was before the cancellation, or None if nothing was cancelled.
-        """
+    def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> list[TaskRow]:
+        """Cancel a task, or its latest retry. Return its row as it was before, or no row if nothing was cancelled."""
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
         rows = list(self.endings.leases.lock_latest([task_id]).values())
-        return next(iter(self.endings.cancel_rows(rows, name, why)), None)
+        return self.endings.cancel_rows(rows, name, why)
+
+    def cancel_key(self, queue: str, key: str, by: Actor, why: str | None) -> list[TaskRow]:
+        """Cancel the caller's own open tasks that have a key. Return their rows as they were before."""
+        sender = self.lookups.own_name(by)
+        if sender is None:
+            raise Misconfigured("Cancelling by key finds only your own tasks, so open the queue with a principal.")
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        if (holder := self._lock_holder(queue, key)) is None:
+            return []
+        KeyRepository(self.unit).lock([key_name(queue, key)])
+        is_own = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery() == sender
+        name = sender if isinstance(by, AuthContext) else self.settings.acting_principal(by)
+        cancelled = []
+        # The holder comes last, because ending it passes the key to the next task.
+        for numbers in (blocked_tasks(tasks, queue, key), sa.select(tasks.c.number).where(tasks.c.number == holder)):
+            rows = self.callers.lock_open(self.execute(numbers.where(is_own)).scalars().all())
+            cancelled += self.endings.cancel_rows(rows, name, why)
+        return cancelled
+
+    def _lock_holder(self, queue: str, key: str) -> int | None:
+        """Lock the task that holds a key, and return its number. Return None if the key is free."""
+        keys = self.tables.task_keys
+        holder = sa.select(keys.c.holder).where(keys.c.name == key_name(queue, key))
+        tried = None
+        # The holder must be locked before the key. If it ends during the wait for its lock, try the next one.
+        while True:
+            number: int | None = self.execute(holder).scalar()
+            if number is None or number == tried or self.callers.lock_open([number]):
+                return number
+            tried = number
 
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
         """Cancel the open child tasks of workflows that have ended, one level deep.

@@ -98,11 +98,13 @@ class LookupRepository(Repository):
             raise Unauthorized("This principal may not do this. Only the task's sender or an operator may.")
         return principal
 
+    def own_name(self, by: Actor) -> str | None:
+        """Return the sender whose message ids and keys `by` refers to. A plain name in `by` does not affect it."""
+        return checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
+
     def task_id_of(self, identity: str, by: Actor) -> str:
         """Return the task id for an identifier, which may be a task id or one of the user's own message ids."""
-        # Message ids belong to the principal of an `AuthContext`, or else to the principal in the settings. A plain
-        # name in `by` does not affect the lookup.
-        sender = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
+        sender = self.own_name(by)
         if sender is None or not is_text_key(identity):
             return identity
         inbox = self.tables.inbox

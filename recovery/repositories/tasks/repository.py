@@ -30,7 +30,7 @@ from recovery.model.messages import (
     Verdict,
 )
 from recovery.model.workflows.events import event_message
-from recovery.repositories.arguments import checked_page, limited, task_filter
+from recovery.repositories.arguments import checked_line, checked_page, limited, task_filter
 from recovery.repositories.public import PublicRepository
 from recovery.repositories.tasks.cancellations import CancellationRepository, cancel_calls
 from recovery.repositories.tasks.claims import ClaimRepository
@@ -164,27 +164,41 @@ class TaskRepository(PublicRepository):
         event = event_message(name, payload, to, self.settings.principal, self.settings)
         return self._units.write(lambda unit: EventRepository(unit).emit(event), repeatable=True)
 
-    def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
+    def cancel(
+        self,
+        task_id: str | None = None,
+        by: Actor = None,
+        why: str | None = None,
+        *,
+        chain: bool = False,
+        queue: str | None = None,
+        key: str | None = None,
+    ) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
         If the task was retried, this cancels the latest retry. Cancelling a workflow also cancels the child tasks and
         questions that it is waiting for. `by` and `why` record who cancelled the task and why.
 
-        Instead of a task id, you can pass the `message_id` that the task was sent with. This finds only your own
-        messages. You are identified by `by.principal` if `by` is an `AuthContext`, and otherwise by the `principal`
-        setting.
+        Instead of a task id, you can pass `queue` and `key` to cancel all open tasks with that key, or the `message_id`
+        that a task was sent with. Both find only your own messages. You are identified by `by.principal` if `by` is an
+        `AuthContext`, and otherwise by the `principal` setting.
 
         With `chain=True`, all open descendants are also cancelled, even if the task itself has ended. The result is
         then True if any task was cancelled.
         """
-        if chain:
+        if line := checked_line(task_id, queue, key, chain=chain):
+            rows = self._units.write(lambda unit: CancellationRepository(unit).cancel_key(*line, by, why))
+        elif task_id is None:
+            return False
+        elif chain:
             return self._cancel_chain(task_id, by, why)
-        row = self._units.write(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why))
-        if row is not None and row.state == states.SUSPENDED:
+        else:
+            rows = self._units.write(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why))
+        if callers := [row.number for row in rows if row.state == states.SUSPENDED]:
             name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
             with suppress(RecoveryError):  # The task itself is cancelled. If this fails, the sweep cancels its calls.
-                cancel_calls(self._units, [row.number], name)
-        return row is not None
+                cancel_calls(self._units, callers, name)
+        return bool(rows)
 
     def retry(
         self,
