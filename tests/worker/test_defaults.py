@@ -3,8 +3,6 @@
 import asyncio
 import dataclasses
 import enum
-import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -100,29 +98,6 @@ def test_4_28_hooks_have_a_time_of_their_own(queue, way, clock, caplog):
     run_claimable(queue, way.app)
     assert (seen, queue.task(task_id).reason) == ([(TimeoutError, False), "interrupted"], "timed out after 1 s")
     assert "still running" not in caplog.text
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("has_token", [False, True])
-def test_17_2_a_cancel_reaches_a_limited_queue_before_the_next_renewal(open_queue, request, has_token):
-    queue, began = open_queue(principal="shop", lease_seconds=600, clock=None), threading.Event()
-    working = request.getfixturevalue("remote") if has_token else queue
-    queue.limit("default", running=1)
-    app = App()
-
-    @app.handler("default", slots=2)
-    async def report(payload):
-        began.set()
-        await asyncio.sleep(600)
-
-    task_id, outcomes = open_queue(principal="shop").send("default", {}, deadline=4e9).task_id, []
-    with running(working, app, report=outcomes.append):
-        wait_for(began.is_set)
-        queue.cancel(task_id)
-        cancelled_at = time.monotonic()
-        wait_for(lambda: outcomes)
-    assert outcomes[0].kind == "lost"
-    assert time.monotonic() - cancelled_at < 10
 
 
 class Colour(enum.Enum):

@@ -18,6 +18,7 @@ from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.queries import any_open, as_task, tasks_by_id
+from recovery.storage.clock import NOW_ONCE
 
 
 class LookupRepository(Repository):
@@ -66,12 +67,13 @@ class LookupRepository(Repository):
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
     def running_ids(self, task_ids: Sequence[str]) -> set[str]:
-        """Return the subset of `task_ids` whose tasks are running."""
+        """Return the subset of `task_ids` whose tasks are running, and are not past their deadline."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
-        state = sa.select(tasks.c.state).where(tasks.c.number == inbox.c.number).scalar_subquery()
+        is_live = (tasks.c.state == states.RUNNING) & (tasks.c.deadline > NOW_ONCE)
+        is_running = sa.select(is_live).where(tasks.c.number == inbox.c.number).scalar_subquery()
         is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
-        running = sa.select(inbox.c.task_id).where(is_named, state == states.RUNNING)
+        running = sa.select(inbox.c.task_id).where(is_named, is_running)
         return set(self.execute(running, **among_parameter("task_ids", task_ids)).scalars())
 
     def checkpoint_of(self, task_id: str) -> Any:

@@ -111,6 +111,13 @@ class Failures:
             self.late.append(Failure(handlers.Failed(task.reason), claim))
 
 
+def is_cancelled(queue: Queue, claim: Claim) -> bool:
+    """Return whether a claimed task has been cancelled. Return False if the task cannot be read."""
+    with suppress(RecoveryError):
+        return (task := queue.task(claim.task_id)) is not None and task.state == states.CANCELLED
+    return False
+
+
 def with_message(queue: Queue, claim: Claim) -> Claim:
     """Fill in an incomplete claim's payload and options from the database, in order to report on its task.
 
