@@ -21,7 +21,7 @@ from recovery.model.messages import Ack, GeneratedId, Message
 from recovery.model.options import ATTEMPTS_LIMIT, SKIP
 from recovery.model.schedules import FUNCTION_PREFIX, LATE_SECONDS, MISSED, OVERLAP, Schedule, Skip
 from recovery.model.validation import TIME_MAX, checked_text, safe_text
-from recovery.repositories.base import Repository
+from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import Row
 from recovery.repositories.tasks.lookups import LookupRepository
@@ -192,6 +192,14 @@ class ScheduleRepository(Repository):
             values |= {"last_at": at, "last_task_id": ack.task_id}
         self.set(name, values | _with_skips(row, skips, cron))
         return ack
+
+    def intervals_of(self, task_ids: Sequence[str]) -> dict[str, int]:
+        """Return the interval in seconds for each of these tasks that is the last task of an interval schedule."""
+        schedules = self.tables.schedules
+        is_wanted = is_among(schedules.c.last_task_id, "task_ids", is_one=len(task_ids) == 1)
+        lookup = sa.select(schedules.c.last_task_id, schedules.c.cron).where(is_wanted)
+        rows = self.execute(lookup, **among_parameter("task_ids", task_ids))
+        return {task_id: Interval(cron.removeprefix(PREFIX)).seconds for task_id, cron in rows if is_interval(cron)}
 
     def record_error(self, name: str, next_at: float, error: str) -> None:
         """Record why a schedule failed to send the task due at `next_at`.

@@ -10,6 +10,7 @@ from recovery.app import FunctionRoutes, Route
 from recovery.errors import Misconfigured
 from recovery.model.durations import span
 from recovery.model.functions import TaskFunction
+from recovery.model.intervals import Interval
 from recovery.model.options import EXPIRES_IN, KEEP_SECONDS_MIN, OPTIONS
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -24,7 +25,8 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
     for route, function in _task_functions(routes):
-        backoff = route.backoff or default
+        interval = route.cron.seconds if isinstance(route.cron, Interval) else default.cap
+        backoff = route.backoff or Backoff(default.first, default.factor, min(default.cap, interval), default.jitter)
         expires_in = function._defaults.get("expires_in", EXPIRES_IN)
         longest_seconds = _total_seconds(replace(backoff, jitter=False), function.max_attempts - 1)
         shortest_seconds = longest_seconds / 2 if backoff.jitter else longest_seconds

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from recovery import App, Backoff, Postponed
+from recovery import App, Backoff, Message, Postponed, Retry
 from recovery.agents.command import CommandHandler
 from recovery.testing import sent
 from recovery.worker import Worker
@@ -375,3 +375,84 @@ def test_4_17_a_trial_that_passes_its_step_and_waits_ends_the_pause(shop, start,
     fleet.live()
     fleet.live(30)
     assert caplog.text.count("in a row") == 1
+
+
+def sending_reports(shop, count, max_attempts, is_ready):
+    """Send tasks that raise `Retry(2)` until `is_ready(claim)`, and return their App."""
+    app = App()
+
+    @app.task(claim=True, max_attempts=max_attempts)
+    def report(claim):
+        if not is_ready(claim):
+            raise Retry(2)
+
+    shop.send_all([report.message() for _ in range(count)])
+    return app
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.parametrize(("max_attempts", "seconds"), [(4, 6), (3, 70)])
+def test_4_17_a_named_time_wins_over_a_pause_but_for_the_last_attempt(shop, start, workers, max_attempts, seconds):
+    fleet = start(sending_reports(shop, 20, max_attempts, lambda claim: claim.attempt == 3), workers)
+    fleet.live(4, tick_seconds=2)
+    assert {task.attempts for task in shop.tasks()} <= {2, 3}
+    fleet.live(seconds - 4, tick_seconds=2)
+    assert shop.counts().ended["done"] == 20
+
+
+@only_sqlite
+def test_4_17_last_attempts_are_tried_ever_more_rarely_in_an_outage(shop, clock, start):
+    ends_at = clock.now + 600
+    fleet = start(sending_reports(shop, 12, 3, lambda _: clock.now >= ends_at))
+    fleet.live(50)
+    assert shop.counts().ended["failed"] == 0
+    fleet.live(900, tick_seconds=10)
+    assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (3, 9)
+
+
+@only_sqlite
+def test_4_17_a_named_time_does_not_free_other_retries_or_end_a_pause_of_all(shop, start):
+    billing = Billing(shop)
+    billing.error = ConnectionError()
+    plain = billing.send(6, max_attempts=5)
+    fleet = start(billing.app)
+    billing.error = Retry(2)
+    (named,) = billing.send(max_attempts=5)
+    fleet.live(30)
+    assert [shop.task(task_id).attempts for task_id in (*plain, named)] == [1] * 6 + [4]
+
+    billing.error = Retry(10)
+    (held,) = billing.send(max_attempts=5)
+    fleet.live()
+    billing.send(max_attempts=1)
+    fleet.live(20)
+    assert shop.task(held).attempts == 1
+
+
+@pytest.mark.parametrize("has_hook", [False, True])
+@pytest.mark.parametrize(("backoff", "waits"), [(None, [5, 5, 5]), (40, [40, 40, 40])])
+def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, has_hook, backoff, waits):
+    queue = open_queue(principal="shop", backoff=Backoff(15, 4, 3600))
+    app = App()
+    app.task(lambda: 1 / 0, name="poll", every="5s", max_attempts=5, backoff=backoff)
+    if has_hook:
+        app.on_failure(lambda *_: None)
+    worker = Worker(queue, app)
+    worker.step()
+    clock.advance(5)
+    for seconds in waits:
+        assert worker.step()
+        (task,) = queue.tasks()
+        assert task.available_at == clock.advance(seconds)
+
+    direct = queue.send(app.tasks["poll"].using(priority=9).message()).task_id
+    worker.step()
+    assert queue.task(direct).available_at == clock.now + (backoff or 15)
+
+
+def test_13_12_a_stored_schedule_limits_the_backoff_of_a_worker_with_a_token(shop, clock, remote):  # noqa: F811
+    shop.add_schedule("poll", Message("default", {}), every=5)
+    clock.advance(5)
+    (ack,) = shop.fire_schedules()
+    assert Worker(remote, lambda _: 1 / 0).step()
+    assert shop.task(ack.task_id).available_at == clock.now + 5

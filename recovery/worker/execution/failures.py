@@ -81,9 +81,9 @@ class Failures:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
         # Fix the retry delay now, so that the database reaches the same conclusion.
         if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
-            update.delay = settings.backoff_seconds(claim.attempt)
+            update.default_delay = settings.backoff_seconds(claim.attempt)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
-        if database_time + (update.delay or 0.0) >= claim.deadline:
+        if database_time + (update.delay or update.default_delay or 0.0) >= claim.deadline:
             update.delay = DELAY_SECONDS_MAX  # Ensure that the database also finds the retry past the deadline.
             return True
         return claim.is_last_attempt or not update.retryable

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from recovery.model.exchange import TRIAL_SECONDS
 from recovery.model.messages import Claim
@@ -57,6 +57,11 @@ class Health:
     """The ids of the tasks that failed in a row, up to the number that causes a pause."""
     first_errors: dict[str, str | None] = field(default_factory=dict)
     """The error class and location of recently failed first attempts, by task id. The value is None after `Later`."""
+    named_times: dict[str, bool] = field(default_factory=dict)
+    """Whether each recently failed task named the time of its next attempt, by task id. The latest failure is last."""
+    spared_until: float = -math.inf
+    """Until this time, the last attempt of a task that names its times is not used as a trial."""
+    spared_seconds: float = TRIAL_SECONDS
     scattered_until: float = -math.inf
     """Until this time, failures are attributed to occasional bad records, so only first attempts count."""
     causes: set[str | None] = field(default_factory=set)
@@ -100,17 +105,33 @@ class Health:
         has_other_cause = claim.task_id in self.first_errors and self.first_errors[claim.task_id] not in self.causes
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
-        if now >= self.trial_at:
+        names_time = self._names_time(claim)
+        if names_time and not claim.is_last_attempt:
+            return 0.0
+        trial_at = max(self.trial_at, self.spared_until) if names_time else self.trial_at
+        if now >= trial_at:
             self.trial_id = claim.task_id
             self.trial_at = now + TRIAL_SECONDS
             return 0.0
-        return_at = self.trial_at
+        return_at = min(trial_at, now + TRIAL_SECONDS)
         if self.trial_id is not None:  # The trial may succeed soon, but that gets less likely the longer it runs.
             trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
         self.last_return_at = max(return_at, self.last_return_at + spacing.seconds, spacing.reserve(now))
         self.put_off_until = max(self.put_off_until, self.last_return_at)
         return self.last_return_at - now
+
+    def _names_time(self, claim: Claim) -> bool:
+        """Whether a task raised `Retry(seconds)`. If it failed in another process, go by the latest failure here."""
+        return self.named_times.get(claim.task_id, next(reversed(self.named_times.values()), False))
+
+    def record_timing(self, claim: Claim, now: float, *, names_time: bool, was_trial: bool) -> None:
+        """Remember whether a failed attempt has named the time of the next one."""
+        # Such tasks soon have only their last attempts left, and then each trial in an outage costs a task.
+        if was_trial and self._names_time(claim):
+            self.spared_seconds = min(2 * self.spared_seconds, PUT_OFF_SECONDS_MAX)
+            self.spared_until = now + self.spared_seconds
+        _remember(self.named_times, claim.task_id, names_time)
 
     def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
         """Record a failed attempt. Return whether enough tasks failed in a row to pause the queue or function."""
@@ -129,9 +150,7 @@ class Health:
 
     def record_error(self, claim: Claim, error: str | None) -> None:
         """Remember a task's error, so that its retry is not held back by a pause that a different error causes."""
-        self.first_errors[claim.task_id] = error
-        if len(self.first_errors) > FIRST_ERRORS_MAX:
-            del self.first_errors[next(iter(self.first_errors))]
+        _remember(self.first_errors, claim.task_id, error)
 
     def end_trial(self, claim: Claim, now: float) -> bool:
         """Record the end of a trial: the one retry that runs during a pause, to test whether the problem is fixed.
@@ -174,7 +193,8 @@ class Health:
         self.causes.clear()
         self.is_failing = self.holds_all = False
         self.trial_id = None
-        self.last_return_at = -math.inf
+        self.last_return_at = self.spared_until = -math.inf
+        self.spared_seconds = TRIAL_SECONDS
         return was_failing
 
     def end_if_unpaused(self, unpauses: int, now: float, *, is_only_pause: bool) -> bool:
@@ -194,6 +214,14 @@ class Health:
         if not self.is_paused(now):
             self.unpauses = None
         self.reason = reason
+
+
+def _remember(by_task: dict[str, Any], task_id: str, value: object) -> None:
+    """Add a value as the last one, and forget the oldest if there are too many."""
+    by_task.pop(task_id, None)
+    by_task[task_id] = value
+    if len(by_task) > FIRST_ERRORS_MAX:
+        del by_task[next(iter(by_task))]
 
 
 def within_put_off_limits(seconds: float) -> float:
