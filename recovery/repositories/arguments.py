@@ -11,7 +11,7 @@ from recovery.model.filters import PAGE_MAX, TaskFilter
 from recovery.model.inputs.messages import NewMessage, listed_message, own_message
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, SENDER, DefaultNumber, Duration, Message, Payload, Task
 from recovery.model.options import EXPIRES_IN_MAX, OPTIONS, replacing_alternatives
-from recovery.model.validation import BATCH_MAX, checked_int, checked_seconds, checked_text
+from recovery.model.validation import BATCH_MAX, checked_int, checked_seconds
 from recovery.storage.settings import Settings
 
 R = TypeVar("R")
@@ -50,15 +50,6 @@ def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[Ne
         except InvalidEnvelope as error:
             raise InvalidEnvelope(f"messages[{index}]: {error}", field=error.field, limit=error.limit) from None
     return checked
-
-
-def checked_line(task_id: str | None, queue: str | None, key: str | None, *, chain: bool) -> tuple[str, str] | None:
-    """Return the queue and key by which `cancel` selects tasks, or None if it has neither. Raises InvalidEnvelope."""
-    if queue is None and key is None:
-        return None
-    if task_id is not None or chain or queue is None or key is None:
-        raise InvalidEnvelope("To cancel by key, give both queue and key, but no task id or chain.", field="key")
-    return checked_text(queue, "queue"), checked_text(key, "key")
 
 
 def checked_expiry(expires_in: Duration) -> float:

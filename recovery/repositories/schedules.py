@@ -198,7 +198,7 @@ class ScheduleRepository(Repository):
         schedules = self.tables.schedules
         is_wanted = is_among(schedules.c.last_task_id, "task_ids", is_one=len(task_ids) == 1)
         lookup = sa.select(schedules.c.last_task_id, schedules.c.cron).where(is_wanted)
-        rows = self.execute(lookup, **among_parameter("task_ids", task_ids))
+        rows: Any = self.execute(lookup, **among_parameter("task_ids", task_ids))
         return {task_id: Interval(cron.removeprefix(PREFIX)).seconds for task_id, cron in rows if is_interval(cron)}
 
     def record_error(self, name: str, next_at: float, error: str) -> None:

@@ -171,17 +171,17 @@ def test_10_2_classes():
 
 WEEK = 604_800
 SETTING_LIMITS: dict[str, tuple[list[Any], list[Any]]] = {
-    "lease_seconds": ([0.001, 60, WEEK], [0, -1, WEEK + 1, True, "60", None, float("nan"), float("inf")]),
-    "delivery_lease_seconds": ([0.001, WEEK], [0, WEEK + 1, True, "60", float("nan")]),
-    "backoff": ([0, 1.5, Backoff(1, 2, 300, jitter=True)], [-1, "1", True, float("inf")]),
-    "delivery_backoff": ([0, Backoff(1, 2, 300)], [-1, "1", True, float("nan")]),
+    "lease_seconds": ([0.001, 60, WEEK], [0, -1, WEEK + 1, True, "x", None, float("nan"), float("inf")]),
+    "delivery_lease_seconds": ([0.001, WEEK], [0, WEEK + 1, True, "x", float("nan")]),
+    "backoff": ([0, 1.5, Backoff(1, 2, 300, jitter=True)], [-1, "x", True, float("inf")]),
+    "delivery_backoff": ([0, Backoff(1, 2, 300)], [-1, "x", True, float("nan")]),
     "delivery_attempts": ([1, 1000], [0, 1001, 1.0, True, "3"]),
     "attempts_max": ([3, 1_000_000], [2, 1_000_001, 1.0, True, None]),
     "schema": (["", None, "jobs", "_1", "x" * 63], ["Jobs", "a.b", "x" * 64, "é", 'a"', "1a", "pg_a", "a\n", 0, []]),
     "max_hops": ([1, 2**31 - 1], [-1, 2**31, 1.0, True, None]),
     "allowed_sources": ([{"a"}, ["a", "b"], frozenset(), ()], ["agent-a", b"a", {""}, {"a\0"}, [7], None, 5]),
     "json_bytes_max": ([1, 67_108_864], [0, 67_108_865, 1.0, True, None]),
-    "busy_seconds": ([0.001, 600], [0, 601, True, "1", float("nan")]),
+    "busy_seconds": ([0.001, 600], [0, 601, True, "x", float("nan")]),
     "clock": ([ManualClock(5.0), None], [5, 5.0, "now"]),
     "table_prefix": (["", "a_1", "x" * 24], ["A", "a-b", "x" * 25, "é", 'a"', "a;", 5, None]),
 }

@@ -47,7 +47,7 @@ def test_10_4_jitter():
 
 def test_10_4_refused_backoffs():
     """Times and factors that make no sense are refused."""
-    for arguments in ((-1,), (float("nan"),), ("1",), (True,), (1, 0.5), (1, float("inf")), (1, 2, -1), (1, 2, 3, 1)):
+    for arguments in ((-1,), (float("nan"),), ("x",), (True,), (1, 0.5), (1, float("inf")), (1, 2, -1), (1, 2, 3, 1)):
         with pytest.raises(Misconfigured):
             Backoff(*arguments)
 
@@ -56,7 +56,7 @@ def test_1_2_a_manual_clock_never_goes_back():
     """It stands still until it is advanced, and refuses to go backwards."""
     clock = ManualClock(5)
     assert (clock.now, clock.advance(0), clock.advance(1.5), clock.now) == (5.0, 5.0, 6.5, 6.5)
-    refused: list[Any] = [-1, float("nan"), float("inf"), "1", None]
+    refused: list[Any] = [-1, float("nan"), float("inf"), "x", None]
     for seconds in refused:
         with pytest.raises(Misconfigured):
             clock.advance(seconds)

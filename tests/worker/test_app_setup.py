@@ -115,7 +115,9 @@ def test_4_21_the_reason_of_a_pause_is_reported_once(queue, caplog):
     assert "paused the function 'mail'. The mail server is down." in str(queue.explain(task_ids[-1]))
 
 
-@pytest.mark.parametrize(("backoff", "remedy"), [([10, 60], r"Backoff\(first, factor\)"), ("10", "an int or a float")])
+@pytest.mark.parametrize(
+    ("backoff", "remedy"), [([10, 60], r"Backoff\(first, factor\)"), ("soon", "backoff is not a duration")]
+)
 def test_a_wrong_backoff_is_named(backoff, remedy):
     with pytest.raises(Misconfigured, match=f"^backoff .*{remedy}"):
         App().handler("mail", backoff=backoff)(print)

@@ -5,7 +5,7 @@ It delegates to the other modules in this package, which contain the rules and t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -29,9 +29,11 @@ from recovery.model.messages import (
     Task,
     Verdict,
 )
+from recovery.model.validation import checked_text
 from recovery.model.workflows.events import event_message
-from recovery.repositories.arguments import checked_line, checked_page, limited, task_filter
+from recovery.repositories.arguments import checked_page, limited, task_filter
 from recovery.repositories.public import PublicRepository
+from recovery.repositories.rows import TaskRow
 from recovery.repositories.tasks.cancellations import CancellationRepository, cancel_calls
 from recovery.repositories.tasks.claims import ClaimRepository
 from recovery.repositories.tasks.endings import EndingRepository, report_finish
@@ -186,14 +188,22 @@ class TaskRepository(PublicRepository):
         With `chain=True`, all open descendants are also cancelled, even if the task itself has ended. The result is
         then True if any task was cancelled.
         """
-        if line := checked_line(task_id, queue, key, chain=chain):
-            rows = self._units.write(lambda unit: CancellationRepository(unit).cancel_key(*line, by, why))
-        elif task_id is None:
-            return False
-        elif chain:
+        if queue is None and key is None:
+            return task_id is not None and self._cancel_task(task_id, by, why, chain=chain)
+        if task_id is not None or chain or queue is None or key is None:
+            raise InvalidEnvelope("To cancel by key, give both queue and key, but no task id or chain.", field="key")
+        return self._cancel_key(checked_text(queue, "queue"), checked_text(key, "key"), by, why)
+
+    def _cancel_task(self, task_id: str, by: Actor, why: str | None, *, chain: bool) -> bool:
+        if chain:
             return self._cancel_chain(task_id, by, why)
-        else:
-            rows = self._units.write(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why))
+        return self._cancel(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why), by)
+
+    def _cancel_key(self, queue: str, key: str, by: Actor, why: str | None) -> bool:
+        return self._cancel(lambda unit: CancellationRepository(unit).cancel_key(queue, key, by, why), by)
+
+    def _cancel(self, cancel: Callable[[Unit], list[TaskRow]], by: Actor) -> bool:
+        rows = self._units.write(cancel)
         if callers := [row.number for row in rows if row.state == states.SUSPENDED]:
             name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
             with suppress(RecoveryError):  # The task itself is cancelled. If this fails, the sweep cancels its calls.

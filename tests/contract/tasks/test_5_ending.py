@@ -264,7 +264,7 @@ def test_5_8_what_cannot_be_retried(queue, unchanged):
             queue.retry(done)
         with pytest.raises(NotFound):
             queue.retry("0" * 64)
-        for expires_in in (0, 31_622_401, "1"):
+        for expires_in in (0, 31_622_401, "x"):
             with pytest.raises(InvalidEnvelope, match="expires_in"):
                 queue.retry(failed, expires_in=expires_in)
 
