@@ -29,8 +29,8 @@ class QueueFlow:
 class FunctionStats:
     """Statistics for one task function over the last hour.
 
-    `failed` includes expired tasks. The run times cover only the last run of each successful task. `is_estimate` is
-    True if the figures come from a sample.
+    `failed` counts tasks, including expired ones. `failed_attempts` also counts the failures that are retried. The run
+    times cover only the last run of each successful task. `is_estimate` is True if the figures come from a sample.
     """
 
     function: str
@@ -39,6 +39,7 @@ class FunctionStats:
     median_seconds: float | None = None
     p95_seconds: float | None = None
     is_estimate: bool = False
+    failed_attempts: int = 0
 
 
 @dataclass(frozen=True, slots=True)

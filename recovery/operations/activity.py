@@ -8,7 +8,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range
+from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range, retried_attempts
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository
 from recovery.repositories.tasks.put_off import waiting_since
@@ -34,6 +34,7 @@ class Interval:
     failed: int = 0
     claimed: int = 0
     waited_seconds: float = 0.0
+    failed_attempts: int = 0
 
     @property
     def mean_wait_seconds(self) -> float:
@@ -52,7 +53,7 @@ class Activity:
 
     @property
     def total(self) -> Interval:
-        names = ("done", "failed", "claimed", "waited_seconds")
+        names = ("done", "failed", "claimed", "waited_seconds", "failed_attempts")
         sums = {name: sum(getattr(interval, name) for interval in self.intervals) for name in names}
         return Interval(self.intervals[0].start, **sums)
 
@@ -69,6 +70,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
     slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
+    attempt_slot = rounded_down((settings.tables.journal.c.ended_at - start) / interval_seconds)
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))
     recent = sa.select(slot.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
@@ -83,10 +85,15 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
         rows = [row for row in connection.execute(_grouped(sample.restrict(recent))) if row.state in sampled]
         result.is_estimate |= sample.is_estimate and bool(rows)
         groups += rows
+        retried: Any = connection.execute(retried_attempts(settings.tables, start, attempt_slot, sample))
+        for index, attempts in retried:
+            result.intervals[min(index, count - 1)].failed_attempts += round(attempts)
+            result.is_estimate |= sample.is_estimate
     for row in groups:
         interval = result.intervals[min(row.slot, count - 1)]
         interval.done += round(row.tasks) * (row.state == states.DONE)
         interval.failed += round(row.tasks) * (row.state != states.DONE)
+        interval.failed_attempts += round(row.tasks) * (row.state == states.FAILED)
         interval.claimed += round(row.claimed or 0)
         interval.waited_seconds += row.waited or 0.0
     return result

@@ -39,7 +39,7 @@ from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepositor
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
 from recovery.repositories.deleted_runs import DeletedRunRepository
-from recovery.repositories.entries import RESOLVE, RETRY, TASK, Kind
+from recovery.repositories.entries import RESOLVE, RETRY, last_failed_at
 from recovery.repositories.keys import blocked_tasks
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import function_name, has_state
@@ -290,13 +290,7 @@ class _ConcernFinder(Repository):
     def _next_trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
         """Return when a worker will next try a paused function, to see whether it works again."""
         tasks = self.tables.tasks
-        journal = self.tables.journal
-        is_failure = (
-            journal.c.number == tasks.c.number,
-            journal.c.subject == TASK,
-            journal.c.kind == Kind.FAILED.value,
-        )
-        failed_at = sa.select(sa.func.max(journal.c.claimed_at)).where(*is_failure).scalar_subquery()
+        failed_at = last_failed_at(self.tables)
         was_retried = in_state(tasks, states.PENDING) & (tasks.c.attempts > 1) & is_member
         retried_at = self.execute(sa.select(sa.func.max(failed_at)).where(was_retried)).scalar() or 0.0
         returns_at = self.execute(sa.select(sa.func.min(tasks.c.available_at)).where(is_held, is_member)).scalar()
@@ -371,9 +365,9 @@ class _ConcernFinder(Repository):
 
     def _only_fails(self, subject: Subject, is_member: sa.ColumnElement[bool]) -> bool:
         """Return whether several tasks have failed since a function's last success, as in an outage."""
-        tasks = self.tables.tasks
-        starts = sa.select(tasks.c.claimed_at).where(has_state(self.tables, states.RETRYING), is_member)
-        since = self.execute(starts.order_by(tasks.c.claimed_at.desc()).offset(OUTAGE_FAILURES - 1).limit(1)).scalar()
+        failed_at = last_failed_at(self.tables).label("failed_at")
+        starts = sa.select(failed_at).where(has_state(self.tables, states.RETRYING), is_member)
+        since = self.execute(starts.order_by(failed_at.desc()).offset(OUTAGE_FAILURES - 1).limit(1)).scalar()
         return since is not None and not self.workload.done_counts(self.now - since + 1).get(subject)
 
     def _held_up_by_retries(self, is_wanted: sa.ColumnElement[bool]) -> int:

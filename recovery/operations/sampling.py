@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any, Final
 
@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, cached_alias, first_by
-from recovery.repositories.entries import first_claimed_at
+from recovery.repositories.entries import first_claimed_at, is_failed_attempt
 from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values
 from recovery.storage.schema import Tables
@@ -132,6 +132,15 @@ def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement
 def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
     """Return subqueries for the lowest and the highest task row number. Each needs only one index lookup."""
     return [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
+
+
+def retried_attempts(tables: Tables, since: float, group: sa.ColumnElement[Any], sample: Sample) -> sa.Select[Any]:
+    """Build the query that counts, for each `group`, the attempts that failed after `since` without ending a task."""
+    has_entries = (tables.tasks.c.fence > 1) | tables.tasks.c.last_error.is_not(None)
+    attempts = sa.select(group.label("name")).where(has_entries, tables.journal.c.ended_at >= since)
+    entries = replace(sample, source=sample.source.join(tables.journal, is_failed_attempt(tables)))
+    rows = entries.restrict(attempts).subquery().c
+    return sa.select(rows.name, sa.func.sum(rows.weight)).group_by(rows.name)
 
 
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:

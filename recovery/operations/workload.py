@@ -15,7 +15,15 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
-from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
+from recovery.operations.sampling import (
+    Sample,
+    Sampler,
+    complete_sample,
+    first_due_at,
+    is_work,
+    number_range,
+    retried_attempts,
+)
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.deleted_runs import DeletedRunRepository
@@ -42,6 +50,7 @@ class Runs:
 
     done: float = 0
     failed: float = 0
+    failed_attempts: float = 0
     seconds: list[float] = field(default_factory=list)
     weights: list[float] = field(default_factory=list)
     """How many tasks each item of `seconds` represents. If this is empty, they all count the same."""
@@ -54,11 +63,13 @@ class Runs:
             self.weights.append(weight)
         else:
             self.failed += weight
+            self.failed_attempts += weight * (state == states.FAILED)
 
     def stats(self, function: str, *, is_estimate: bool) -> FunctionStats:
         """Summarize a task function's successes, failures, and median and 95th percentile run times."""
         times = (self.percentile(50), self.percentile(95))
-        return FunctionStats(function, round(self.done), round(self.failed), *times, is_estimate)
+        tasks = (round(self.done), round(self.failed))
+        return FunctionStats(function, *tasks, *times, is_estimate, round(self.failed_attempts))
 
     def percentile(self, percent: int) -> float | None:
         """Return the given percentile of the run times, or None if there are no run times."""
@@ -189,8 +200,15 @@ class WorkloadRepository(Repository):
         for function, seconds, state, weight in rows:
             if function is not None:
                 functions[function].add(state, seconds, weight)
+        for sample in self._samples:
+            query = retried_attempts(self.tables, self.now - HOUR, function_name(self.tables), sample)
+            counts: Any = self.execute(query)
+            for function, count in counts:
+                if function is not None:
+                    functions[function].failed_attempts += float(count)
+                    is_estimate |= sample.is_estimate
         stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
-        return sorted(stats, key=lambda function: (-function.failed, -function.done, function.function))
+        return sorted(stats, key=lambda row: (-row.failed, -row.failed_attempts, -row.done, row.function))
 
     def _runs(self, *columns: sa.ColumnElement[Any]) -> sa.Select[Any]:
         """Select each task's function name and run time, followed by the given columns."""

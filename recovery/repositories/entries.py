@@ -15,6 +15,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.rows import LeaseRow, NumberedRow, StoredTaskRow, TaskRow
+from recovery.storage.backends.sql import is_same
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables
 
@@ -232,6 +233,25 @@ def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
     return first_by(runs.correlate(tables.tasks), journal.c.fence).scalar_subquery()
+
+
+def last_failed_at(tables: Tables, *, is_first_attempt: bool = False) -> sa.ColumnElement[Any]:
+    """Build an expression for when an open task's last failed attempt began. Later releases of the task do not count.
+
+    With `is_first_attempt`, it is the time at which the task's current series of failures began.
+    """
+    journal = tables.journal
+    failures = sa.select(sa.func.max(journal.c.claimed_at)).where(is_failed_attempt(tables)).correlate(tables.tasks)
+    if is_first_attempt:
+        failures = failures.where(journal.c.attempt == 1)
+    return sa.func.coalesce(failures.scalar_subquery(), tables.tasks.c.claimed_at)
+
+
+def is_failed_attempt(tables: Tables) -> sa.ColumnElement[bool]:
+    """Build the condition that a journal entry records a task's failed attempt. A final failure has no entry."""
+    journal = tables.journal
+    has_failed = (journal.c.kind == Kind.FAILED.value) | (journal.c.kind == Kind.LEASE_EXPIRED.value)
+    return is_same(journal.c.number, tables.tasks.c.number) & (journal.c.subject == TASK) & has_failed
 
 
 def longest_earlier_run(tables: Tables) -> sa.ScalarSelect[Any]:

@@ -148,9 +148,9 @@ def test_the_chart_and_the_tree(api, firm, clock):
     clock.advance(10)
     firm.finish(claim, {"cost_usd": 1})
     visitor = Visitor(api, "root", operates=True)
-    assert "Done 2 Failed 0 Mean wait 30 s" in visitor.get("/").text
+    assert "Done 2 Failed 0 Failed attempts 0 Mean wait 30 s" in visitor.get("/").text
     assert re.findall(r'class="done" x="(\d+)', visitor.html) == ["58", "59"]
-    assert "Done 2 Failed 1 Mean wait 30 s" in visitor.get("/?period=day").text
+    assert "Done 2 Failed 1 Failed attempts 0 Mean wait 30 s" in visitor.get("/?period=day").text
     assert visitor.get("/?period=year").status == 422
     assert "Mean wait" not in Visitor(api, "firm").get("/").text
     assert "2 tasks · 100 s · $1.25" in visitor.get(f"/tasks/{request}").text
@@ -169,7 +169,7 @@ def test_the_chart_samples_older_tasks_but_misses_no_rare_failure(api, queue, en
     with engine.begin() as connection:
         connection.execute(sa.insert(queue.settings.tables.tasks), rows)
     text = Visitor(api, "root", operates=True).get("/").text.replace(",", "")
-    figures = re.search(r"Done ≈ (\d+) Failed (\d+) Mean wait ≈ 20 s", text)
+    figures = re.search(r"Done ≈ (\d+) Failed (\d+) Failed attempts ≈ \d+ Mean wait ≈ 20 s", text)
     assert int(figures[1]) == pytest.approx(2_000 - failed, abs=127)
     assert int(figures[2]) == pytest.approx(failed, abs=tolerance)
 

@@ -146,13 +146,13 @@ def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
 
 def function_lines(functions: Sequence[FunctionStats]) -> list[str]:
     """Return a table of each task function's outcome counts and run times in the last hour."""
-    rows: list[tuple[str, ...]] = [("LAST HOUR", "DONE", "FAILED", "MEDIAN", "P95")]
+    rows: list[tuple[str, ...]] = [("LAST HOUR", "DONE", "FAILED", "FAILED ATTEMPTS", "MEDIAN", "P95")]
     for stats in functions[:FUNCTIONS_MAX]:
-        counts = (f"{'~' * stats.is_estimate}{count}" for count in (stats.done, stats.failed))
+        counts = (f"{'~' * stats.is_estimate}{count}" for count in (stats.done, stats.failed, stats.failed_attempts))
         times = ("" if seconds is None else span(seconds) for seconds in (stats.median_seconds, stats.p95_seconds))
         rows.append((f"{stats.function}()", *counts, *times))
     more = [f"--json has {len(functions) - FUNCTIONS_MAX} more functions."] if functions[FUNCTIONS_MAX:] else []
-    return ["", *table(rows, numbers=(1, 2, 3, 4)), *more] if functions else []
+    return ["", *table(rows, numbers=(1, 2, 3, 4, 5)), *more] if functions else []
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:

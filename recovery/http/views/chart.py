@@ -64,7 +64,7 @@ class Charts:
 
 def _scaled(period: str, counted: Activity) -> Chart:
     intervals = counted.intervals
-    highest = max(interval.done + interval.failed for interval in intervals)
+    highest = max(interval.done + max(interval.failed, interval.failed_attempts) for interval in intervals)
     round_numbers = (digit * 10**power for power in itertools.count() for digit in (2, 4, 6, 8, 10))
     return Chart(
         period,

@@ -20,6 +20,17 @@ ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
 """Matches a URL whose host cannot be disguised: it has no user name before the host, and only ASCII in the host."""
 LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener noreferrer">https://<b>{1}</b>{2}</a>')
+FRAME: Final = re.compile(r'^ +File "(?P<path>.*)", line .*\n(?: {4,}(?! |File ).*\n)*', re.MULTILINE)
+LIBRARY_PATH: Final = re.compile(r"^[^/]|-packages/|/lib(64)?/python[0-9.]+/")
+"""Matches the files of Python and of installed packages. The path alone decides, because it is from another machine."""
+
+
+def at_own_frame(traceback: str) -> tuple[str, str, str]:
+    """Split a traceback into the text before the user's innermost frame, that frame, and the rest."""
+    own_frames = [frame for frame in FRAME.finditer(traceback) if not LIBRARY_PATH.search(frame["path"])]
+    # If the application is itself an installed package, take the handler's frame, with which the last part begins.
+    frame = own_frames[-1] if own_frames else FRAME.search(traceback, traceback.rfind("\nTraceback (") + 1)
+    return ("", "", traceback) if frame is None else (traceback[: frame.start()], frame[0], traceback[frame.end() :])
 
 
 def list_of(concern: Concern) -> str | None:

@@ -222,7 +222,7 @@ def log_outcomes(outcomes: Sequence[Outcome]) -> None:
     wants_all = task_logger.isEnabledFor(logging.INFO)
     for outcome in outcomes:
         has_failed = outcome.kind in FAILURES or outcome.state == FAILED
-        if has_failed or wants_all:
+        if has_failed or (wants_all and not outcome.is_put_off):
             level = logging.WARNING if has_failed else logging.INFO
             if not task_logger.isEnabledFor(level):
                 continue

@@ -327,6 +327,7 @@ class WorkerPool:
             call_failure_hooks(self._new_worker(queue, 1), failures)
 
     def _report(self, reporter: Reporter, outcomes: Sequence[Outcome]) -> None:
+        outcomes = [outcome for outcome in outcomes if not outcome.is_put_off]
         if any(outcome.state == FAILED for outcome in outcomes):
             self._has_failed[0] = 1
         if self._pipe is not None:
