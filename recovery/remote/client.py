@@ -181,7 +181,7 @@ class Client:
                 "The certificate of the service is not trusted. Set SSL_CERT_FILE to the certificate of its CA."
             )
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
-            return self._unreachable_error(getattr(error.__cause__, "strerror", None))
+            return self._unreachable_error(getattr(error.__context__, "strerror", None))
         return self._lost_response_error(method)
 
     def _proxy_login_error(self) -> errors.Misconfigured:

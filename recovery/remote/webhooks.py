@@ -82,7 +82,8 @@ class WebhookReceiver:
         if (status := tunnel_status(error)) is not None:
             return Unavailable(f"{name} cannot be reached (the proxy has answered with status {status}).")
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the reply was not sent.
-            return Unavailable(f"{name} cannot be reached ({getattr(error.__cause__, 'strerror', None) or 'timeout'}).")
+            reason = getattr(error.__context__, "strerror", None) or "timeout"
+            return Unavailable(f"{name} cannot be reached ({reason}).")
         if isinstance(error, ReadTimeoutError):
             return NotAccepted(f"{name} has not answered within {self._timeout_seconds:g} seconds.")
         if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):

@@ -19,7 +19,8 @@ ALEMBIC = (
     "tests/upgrade/test_connections.py",
     "tests/upgrade/test_traffic.py",
 )
-COMMAND = ("tests/cli/test_help.py", "tests/cli/commands/test_send.py", "tests/remote/test_connections.py")
+COMMAND = ("tests/cli/test_help.py", "tests/cli/commands/test_send.py")
+CLIENTS = ("tests/remote/test_connections.py", "tests/http/delivery/test_webhooks_out.py")
 ASYNC_ENGINES = ("tests/application/test_joining.py",)
 OTHER_EXTRAS = (
     "tests/remote/test_models.py",
@@ -27,12 +28,11 @@ OTHER_EXTRAS = (
     "tests/unit/test_telemetry.py",
     "tests/cli/commands/test_functions.py",
 )
-# Whoever has an old Typer has an old Click with it.
-OLDEST = [*PROJECT["dependencies"], *EXTRAS["postgres"], "click<8.2"]
+OLDEST = [*PROJECT["dependencies"], *EXTRAS["postgres"]]
 NEWEST = ("3.14", "18", "all", ["flask-sqlalchemy", "freezegun", "gevent", "pydantic-ai-slim", "sqlmodel"])
 # The order matters. xdist hands out the first tests in pairs, so two long ones in a row could share one process.
 COMBINATIONS = {
-    "oldest": ("3.11", "14", "postgres,sqlite,http,mcp,pydantic", OLDEST, (*CORE, *ALEMBIC, *COMMAND)),
+    "oldest": ("3.11", "14", "postgres,sqlite,http,mcp,pydantic", OLDEST, (*CORE, *ALEMBIC, *COMMAND, *CLIENTS)),
     "oldest-extras": (
         "3.11",
         "14",
@@ -41,10 +41,10 @@ COMBINATIONS = {
         (*ASYNC_ENGINES, *OTHER_EXTRAS),
     ),
     "newest": (*NEWEST, (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py")),
-    # An application may hold Typer back, but not Click.
+    # The oldest Typer comes with today's Click, unless an application holds that back too.
     **{
         f"typer-0.16-{click}": ("3.11", "14", "postgres", ["typer==0.16.0", click], ("tests/cli/test_help.py",))
-        for click in ("click==8.2.1", "click")
+        for click in ("click==8.1.8", "click==8.2.1")
     },
     "newest-worker": (*NEWEST, ["tests/worker"]),
 }
