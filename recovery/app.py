@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import wraps
+from types import EllipsisType
 from typing import Any, Concatenate, Final, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, overload
 
 import sqlalchemy as sa
@@ -83,6 +84,8 @@ class Route:
     """The factory for the function's session. True means the App's factory, and False means no session."""
     missed: str = ONCE
     overlap: bool = False
+    idle_options: tuple[str, ...] = ()
+    """The options that probably do not take effect, about which the worker warns."""
 
     def __post_init__(self) -> None:
         check_approval_options(self.approval, self.approval_valid_seconds)
@@ -332,7 +335,7 @@ class App:
         max_attempts: int = 3,
         priority: int = 0,
         expires_in: Duration | None = None,
-        reply_to: ReplyTo = SENDER,
+        reply_to: ReplyTo | EllipsisType = ...,
         timeout_seconds: Duration | None = None,
         backoff: Backoff | Duration | None = None,
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
@@ -340,7 +343,7 @@ class App:
         check_arguments: CheckArguments = "raise",
         cron: str | None = None,
         every: Duration | None = None,
-        zone: str = "UTC",
+        zone: str | None = None,
         missed: str = ONCE,
         overlap: bool = False,
         claim: bool = False,
@@ -356,11 +359,12 @@ class App:
 
         - `name`: identifies the function in messages. The default is its own name, without the module.
         - `aliases`: former names, so that tasks sent before a rename still run.
-        - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages.
+        - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages. Unless you set
+          `reply_to`, replies go to the sender.
         - `check_arguments`: what to do with an argument that does not match its type annotation. The default, "raise",
           rejects it. "warn" gives a warning, and the function receives the unconverted JSON value.
         - `permanent`: exception classes that fail the task without further attempts.
-        - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
+        - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone or in UTC.
         - `every`: instead of `cron`, an interval of at least five seconds, such as `"90s"`.
         - `missed`, `overlap`: as in `Queue.add_schedule`. Unless `overlap` is true, a scheduled run is skipped if the
           previous one has not ended.
@@ -393,12 +397,17 @@ class App:
         if check_arguments not in ("raise", "warn"):
             raise Misconfigured('check_arguments must be "raise" or "warn".')
         filled_count = bool(claim) + bool(steps or session)
-        defaults = _message_defaults(priority, expires_in, reply_to, keep)
+        defaults = _message_defaults(priority, expires_in, SENDER if reply_to is ... else reply_to, keep)
+        is_idle = {
+            "keep": keep is not None and reply_to is ... and not is_scheduled,
+            "zone": every is not None and zone is None and self.defaults.get("zone", "UTC") != "UTC",
+        }
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
         options |= {"permanent": permanent if isinstance(permanent, tuple) else (permanent,)}
         options |= {"takes_claim": claim, "takes_steps": steps, "missed": missed, "overlap": overlap}
         options |= {"session": session if isinstance(session, bool) else checked_session_factory(session)}
         options |= {"approval": approval, "approval_valid_seconds": approval_valid_seconds}
+        options |= {"idle_options": tuple(option for option in is_idle if is_idle[option])}
 
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
             shared = self._function_routes(queue)
@@ -586,7 +595,7 @@ def _checked_times(
     function: TaskFunction[..., ..., Any],
     cron: str | None,
     every: Duration | None,
-    zone: str,
+    zone: str | None,
     missed: str,
     overlap: bool,
 ) -> Times:
@@ -598,7 +607,7 @@ def _checked_times(
     try:
         function.message()
         check_firing(missed, overlap)
-        return checked_times(cron, every, zone)
+        return checked_times(cron, every, "UTC" if zone is None else zone)
     except InvalidEnvelope as error:
         raise Misconfigured(f"{function.name} cannot have this schedule: {error}") from error
 

@@ -18,6 +18,10 @@ ONCE: Final = "once"
 SKIP: Final = "skip"
 MISSED: Final = "missed"
 OVERLAP: Final = "overlap"
+IDLE_KEEP: Final = (
+    "The keep of the schedule {name!r} deletes nothing until the replies are delivered. If nobody reads them, add "
+    "--no-reply (reply_to=None). If you run `recovery deliver`, name their recipient with --reply-to (reply_to=)."
+)
 FUNCTION_PREFIX: Final = "cron:"
 """The name prefix of schedules that are declared on a task function with `cron=` or `every=`."""
 LATE_SECONDS: Final = 60.0

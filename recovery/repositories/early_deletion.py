@@ -17,6 +17,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import QUESTION_ATTEMPTS
+from recovery.model.validation import TIME_MAX
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.entries import first_claimed_at, longest_earlier_run
 from recovery.repositories.rows import NumberedRow
@@ -165,9 +166,13 @@ class EarlyDeletionRepository(Repository):
         requests = self._lock_requests(candidates)
         deletable = {row.number: row for request in requests.values() for row in _deletable_tasks(request, now)}
         failed = {root for root, request in requests.items() if any(map(_has_failed, request))}
+        # These replies are locked, so each delivery comes after this transaction, and has its task checked again.
+        undelivered = {row.number for request in requests.values() for row in request if row.has_undelivered_reply()}
         for row in candidates:
             if (row.root or row.number) in failed:
                 ineligible.add(row.number)
+            elif row.number in undelivered:
+                rechecks[TIME_MAX].append(row.number)
             elif row.number not in deletable:
                 wait_seconds = max(RECHECK_SECONDS_MIN, RECHECK_SHARE * (now - (row.ended_at or now)))
                 rechecks[_rounded_up(now + wait_seconds)].append(row.number)

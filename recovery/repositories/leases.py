@@ -278,7 +278,8 @@ def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElemen
 
 def state_columns(table: sa.Table) -> list[sa.Column[Any]]:
     """Return the columns that are read whenever a task or reply is locked."""
-    return [table.c[name] for name in STATE_COLUMNS if name in table.c]
+    names = (*STATE_COLUMNS, "available_at") if "failing_since" in table.c else STATE_COLUMNS
+    return [table.c[name] for name in names if name in table.c]
 
 
 def with_time(rows: sa.Select[Any]) -> sa.Select[Any]:

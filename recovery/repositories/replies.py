@@ -20,6 +20,7 @@ from recovery.model.encoding.canonical import (
     task_id,
 )
 from recovery.model.messages import Delivery, Duration, Reply
+from recovery.model.options import KEEP_SECONDS_MIN
 from recovery.model.validation import checked_delay, checked_int, checked_names, checked_text, is_text_key, safe_text
 from recovery.repositories.base import Change, Repository, first_by
 from recovery.repositories.entries import REPLAY, REPLY, JournalEntryRepository, Kind
@@ -134,6 +135,8 @@ class DeliveryRepository(Repository):
         text = safe_text("no reason given" if error is None else error)
         row = self.leases.lock_valid(self._task_id(delivery), delivery)
         if delivered:
+            if self.table is self.tables.outbox:
+                self._resume_deletion(row)
             return self._end(states.SENT, row, None)
         if not reached:
             # Write no journal entry, because this can happen every second for days.
@@ -144,6 +147,15 @@ class DeliveryRepository(Repository):
             return self._end(states.DEAD, row, text)
         after_backoff = row.now + self.settings.delivery_backoff_seconds(row.attempts)
         return self._end_attempt(row, max(after_backoff, row.now + delay), text)
+
+    def _resume_deletion(self, row: ReplyRow) -> None:
+        """Have the next purge check a task with `keep`, which it has set aside if the reply took too long."""
+        if row.last_error is None and row.now - row.available_at < KEEP_SECONDS_MIN:
+            return
+        tasks = self.tables.tasks
+        deletions = self.tables.deletions
+        if self.execute(sa.select(tasks.c.keep).where(tasks.c.number == row.number)).scalar() is not None:
+            self.execute(sa.update(deletions).where(deletions.c.number == row.number).values(check_at=row.now))
 
     def update_overdue(self, rows: Sequence[ReplyRow]) -> None:
         """Record a failed delivery attempt for replies whose lease has expired. The caller must have locked them."""

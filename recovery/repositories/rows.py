@@ -149,6 +149,7 @@ class ReplyRow(LeaseRow):
     """The columns that determine which state changes are allowed for a reply or a question notification."""
 
     failing_since: float | None
+    available_at: float
 
 
 class NamedReplyRow(ReplyRow, MessageRow):

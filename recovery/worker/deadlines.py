@@ -1,4 +1,4 @@
-"""Startup checks for the expiry and retention options of task functions (contract clauses 4.19 and 8.22)."""
+"""Startup checks for the expiry, retention and schedule options of task functions (clauses 4.19, 4.34 and 8.22)."""
 
 from __future__ import annotations
 
@@ -18,6 +18,21 @@ from recovery.storage.settings import Backoff, checked_backoff
 
 GROWING_WAITS_MAX: Final = 100
 """The number of attempts after which every backoff has reached its maximum delay."""
+IDLE_OPTIONS: Final = {
+    "keep": "The keep of {names} deletes nothing until the replies are delivered. If nobody reads them, set "
+    "reply_to=None. If you run `recovery deliver`, set reply_to=recovery.SENDER.",
+    "zone": "The App's zone does not apply to {names}, because every= counts in UTC. For a local time of day, use "
+    'cron=. Otherwise, add zone="UTC".',
+}
+
+
+def check_idle_options(routes: Sequence[Route | FunctionRoutes]) -> None:
+    """Log one warning for each option that does not take effect in some task functions."""
+    for option, warning in IDLE_OPTIONS.items():
+        names = sorted({function.name for route, function in _task_functions(routes) if option in route.idle_options})
+        if names:
+            others = f" and {len(names) - 3} more" if names[3:] else ""
+            warn_once(warning.format(names=", ".join(names[:3]) + others))
 
 
 def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:

@@ -30,7 +30,7 @@ from recovery.storage.forks import is_patched
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
-from recovery.worker.deadlines import check_deadlines, check_keep
+from recovery.worker.deadlines import check_deadlines, check_idle_options, check_keep
 from recovery.worker.execution.attempt import (
     HOOKS_SECONDS,
     HOOKS_TIMEOUT,
@@ -147,6 +147,7 @@ class Worker(FormerWorkerMethods):
         check_sessions(queue, callees)
         check_deadlines(queue, routes)
         check_keep(queue, routes)
+        check_idle_options(routes)
         grace = as_seconds(grace_seconds, "grace_seconds", Misconfigured)
         self.execution_state = self._state_class(queue, self.slots, owner, grace)
         self._install_overrides()
