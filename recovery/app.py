@@ -530,6 +530,19 @@ class App:
         own_hooks = route.function.failure_hooks if route and route.function else []
         return [*own_hooks, *self.failure_hooks]
 
+    def work(self, arguments: Sequence[str] = (), /, **options: Any) -> None:
+        """Run `recovery work --app` for this App from your own command. Call it in the main thread.
+
+        `options` are the command's flags, as in `app.work(concurrency=2, queue=["mail"], grace="30s")`. `arguments`
+        are the same as words, such as `sys.argv[1:]`. Only `--reload` is not available.
+
+        If the command's exit code is not 0, this raises SystemExit with that code. The worker processes are forked
+        from yours, so close your sessions first.
+        """
+        from recovery.cli.own_command import work
+
+        work(self, arguments, options)
+
     def report_to_sentry(self) -> None:
         """Report failed attempts to Sentry. You must call `sentry_sdk.init` yourself.
 

@@ -178,8 +178,8 @@ def freeze_imports() -> None:
     gc.freeze()
 
 
-def main() -> None:
-    """Run the `recovery` command line.
+def main(arguments: list[str] | None = None) -> None:
+    """Run the `recovery` command line, by default with the arguments of this process.
 
     The exit code is 1 if an operation was refused, and 2 if the database or an option is unusable.
     """
@@ -190,7 +190,7 @@ def main() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # The terminal may be unable to encode some names.
     try:
-        app(prog_name="recovery")
+        app(arguments, prog_name="recovery")
     except RecoveryError as error:
         exit_with(str(error))
     except UnicodeEncodeError:

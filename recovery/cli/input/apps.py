@@ -59,6 +59,8 @@ LIMIT_SETTINGS: Final = (
 )
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
 """Maps each setting that selects the tables within a database to the options that override it."""
+imported_apps: Final[dict[str, App]] = {}
+"""The App whose `work` method is running, by the name that stands for it after `--app`."""
 
 
 class Place(NamedTuple):
@@ -342,6 +344,8 @@ def settings_for_options(place: Place) -> dict[str, Any]:
 
 def load_app(name: str) -> App:
     """Import the App `MODULE:NAME`. Raises Misconfigured."""
+    if name in imported_apps:
+        return imported_apps[name]
     if ":" not in name:
         raise Misconfigured("An App is written as MODULE:NAME, for example shop:app.")
     app: object = handlers.load(name)

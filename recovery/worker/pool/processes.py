@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import atexit
 import fcntl
+import logging
 import mmap
 import os
 import select
@@ -122,6 +123,9 @@ class Processes:
     _is_nested = False
     """Whether this process is itself a child of another supervisor, which prints the terminal messages instead."""
 
+    is_in_application = False
+    """Whether this process runs the application's own program, whose `atexit` functions the children must not run."""
+
     def __init__(self, jobs: list[Job], *, grace_seconds: float, once: bool = False) -> None:
         self._jobs = jobs
         self._grace_seconds = grace_seconds
@@ -195,6 +199,8 @@ class Processes:
         code = 1
         Processes._is_nested = True
         try:
+            if self.is_in_application:
+                _forget_exit_functions()
             os.setsid()  # Detach from the terminal, where a subprocess's prompt would suspend the whole group.
             for number in self._stop_signals:
                 signal.signal(number, signal.SIG_DFL)
@@ -286,6 +292,14 @@ class Processes:
                 continue  # An `after_death` process exits on its own.
             with suppress(OSError):
                 (os.killpg if number == signal.SIGKILL else os.kill)(process_id, number)
+
+
+def _forget_exit_functions() -> None:
+    """Drop the parent's `atexit` functions, which may delete its files. Logs and error reports are still flushed."""
+    atexit._clear()
+    atexit.register(logging.shutdown)
+    if sentry := sys.modules.get("sentry_sdk"):
+        atexit.register(sentry.flush)
 
 
 def _run_exit_functions(code: int) -> None:

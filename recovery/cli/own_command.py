@@ -1,0 +1,71 @@
+"""Runs `recovery work` inside an application's own command, for `App.work` (contract clause 4.37)."""
+
+from __future__ import annotations
+
+import gc
+import os
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import URL, Engine, QueuePool
+from sqlalchemy.orm import Session
+
+from recovery.app import App
+from recovery.cli.app import load_command, main
+from recovery.cli.input.apps import imported_apps
+from recovery.errors import Misconfigured
+from recovery.storage.settings import HIDDEN
+from recovery.worker.pool.processes import Processes
+
+
+def work(app: App, arguments: Sequence[str], options: Mapping[str, Any]) -> None:
+    """Run `recovery work` for an App that is already imported. Raises SystemExit unless the exit code is 0."""
+    if threading.current_thread() is not threading.main_thread():
+        raise Misconfigured("app.work() handles signals, so call it in the main thread. Elsewhere, use a Worker.")
+    _close_connections()
+    name = ", ".join(app.routes) or "the App"  # The worker's first line shows this name.
+    imported_apps[name] = app
+    Processes.is_in_application = True
+    environment = dict(os.environ)  # The command hides the database's URL from handlers.
+    try:
+        main(["work", f"--app={name}", *_flags(options), *arguments])
+    except SystemExit as ending:
+        if ending.code:
+            raise
+    finally:
+        Processes.is_in_application = False
+        imported_apps.clear()
+        os.environ.pop(HIDDEN, None)
+        os.environ.update(environment)
+
+
+def _close_connections() -> None:
+    """Close the application's idle connections, so that no two worker processes share one. Raises Misconfigured."""
+    gc.collect()
+    # Handlers may use any engine, not only the App's. `type` is safe for proxies such as Flask's `request`.
+    users = [item for item in gc.get_objects() if issubclass(type(item), Engine | Session)]
+    if any(isinstance(user, Session) and user.in_transaction() for user in users):
+        raise Misconfigured("A session has an open transaction, which the workers would share. Close it first.")
+    for user in users:
+        if isinstance(user, Engine) and isinstance(user.pool, QueuePool) and user.pool.checkedin():
+            user.dispose(close=not user.dialect.is_async)
+
+
+def _flags(options: Mapping[str, Any]) -> Iterator[str]:
+    """Convert keywords to flags. A keyword may also be an option's name in Python, such as `principal` for `--as`."""
+    by_name = {parameter.name: parameter.opts[0] for parameter in load_command("work").params}
+    for name, values in options.items():
+        flag = by_name.get(name, f"--{name.replace('_', '-')}")
+        for value in values if isinstance(values, list | tuple | set) else [values]:
+            if value is True:
+                yield flag
+            elif value is not None and value is not False:
+                yield f"{flag}={_text(value)}"
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}s"
+    return value.render_as_string(hide_password=False) if isinstance(value, URL) else str(value)

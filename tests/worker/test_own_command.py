@@ -1,0 +1,110 @@
+"""`app.work()` runs `recovery work` from an application's own command (clause 4.37)."""
+
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from recovery import App, Misconfigured, Queue
+from tests.plugins.commands import PATIENCE_SECONDS, on_sqlite, wait_for
+
+pytestmark = pytest.mark.slow
+
+MANAGE = """
+import os, sys, tempfile, time, recovery, sqlalchemy as sa
+from datetime import timedelta
+from pathlib import Path
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+engine = sa.create_engine(recovery.open_engine(sys.argv[1]).url)
+Session = scoped_session(sessionmaker(engine))
+app = recovery.App(session=Session, principal="shop")
+sa.event.listen(engine, "connect", lambda _, record: record.info.update(opened_by=os.getpid()))
+
+@app.task(session=True, max_attempts=1)
+def export(session, is_bad: bool = False):
+    assert not is_bad
+    return [os.getppid(), session.connection().connection.info["opened_by"] == os.getpid()]
+
+@app.task(queue="slow")
+def sleep():
+    Path("started").touch()
+    time.sleep(600)
+
+Session.execute(sa.text("SELECT 1"))
+"""
+
+
+@pytest.fixture
+def manage(database_url, tmp_path):
+    """Start the application's command, which ends with the given lines."""
+    processes = []
+
+    def start(*lines, **variables):
+        (tmp_path / "manage.py").write_text("\n".join([MANAGE, *lines]))
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        words = [sys.executable, "manage.py", database_url]
+        processes.append(subprocess.Popen(words, cwd=tmp_path, env=os.environ | variables, **pipes))
+        return processes[-1]
+
+    yield start
+    for process in processes:
+        with process:
+            process.kill()
+
+
+def ending(process):
+    output, _ = process.communicate(timeout=PATIENCE_SECONDS)
+    return process.returncode, output
+
+
+def test_4_37_workers_run_in_processes_of_their_own_and_the_command_goes_on(manage, database_url):
+    process = manage(
+        "Session.remove()",
+        "task_ids = [export.send().task_id for _ in range(6)]",
+        "folder = tempfile.TemporaryDirectory()",
+        'app.work(["--drain"], concurrency=2, queue=["default"], timeout=timedelta(minutes=1), principal="boss")',
+        "assert [app.get_queue().result(task_id, 0) for task_id in task_ids] == [[os.getpid(), True]] * 6",
+        "assert os.path.exists(folder.name) and os.environ['RECOVERY_URL'] == sys.argv[1]",
+        "export.send(is_bad=True)",
+        "print('went on')",
+        "app.work(drain=True)",
+        RECOVERY_URL=database_url,
+    )
+    code, output = ending(process)
+    assert (code, output.count("done     export()"), output.count("went on")) == (1, 6, 1), output
+    assert "failed   export()" in output
+
+
+@on_sqlite
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, 130)])
+def test_4_37_a_signal_stops_it_and_releases_the_task(manage, database_url, tmp_path, number, code):
+    process = manage("Session.remove()", "sleep.send()", "app.work(grace=0, queue='slow')")
+    wait_for((tmp_path / "started").exists)
+    process.send_signal(number)
+    assert ending(process)[0] == code
+    with Queue.open(database_url) as queue:
+        assert [(task.state, task.attempts) for task in queue.tasks()] == [("pending", 0)]
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("app.work()", "A session has an open transaction"),
+        ("Session.remove(); app.work(slot=2)", "--slots"),
+        ("Session.remove(); app.work(reload=True)", "cannot import your code again"),
+    ],
+)
+def test_4_37_a_mistake_is_explained(manage, line, text):
+    code, output = ending(manage(line))
+    assert code
+    assert text in output
+
+
+def test_4_37_it_needs_the_main_thread():
+    with ThreadPoolExecutor(1) as thread, pytest.raises(Misconfigured, match="main thread"):
+        thread.submit(App().work).result()
