@@ -17,7 +17,7 @@ from tests.plugins.queues import SETTINGS
 from tests.worker.test_defaults import running
 
 SHOP = """
-import os, time, recovery
+import ctypes, os, time, recovery
 from pathlib import Path
 from recovery.handlers import should_stop
 
@@ -29,7 +29,9 @@ def stubborn():
     Path("started").touch()
     while not should_stop():
         time.sleep(0.02)
-    time.sleep(3)  # This is longer than a handler may take after a timeout.
+    for _ in range(4):  # This is longer than a handler may take after a timeout.
+        ctypes.PyDLL(None).usleep(800_000)  # Like a parser, this call holds the GIL.
+        time.sleep(0.3)
     Path("ignored").touch()
     time.sleep(600)
 """
