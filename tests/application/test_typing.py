@@ -28,7 +28,7 @@ from recovery.worker import Steps
 
 queue = recovery.Queue.open("sqlite:///shop.db", principal="shop", schema="jobs", lazy=True)
 recovery.Queue.open(principle="me")  # refused
-recovery.Queue.open(lease_seconds="60")  # refused
+recovery.Queue.open(lease_seconds=[60])  # refused
 recovery.AsyncQueue.open(principle="me")  # refused
 recovery.AsyncQueue.open(principal="me", lazy=True)
 recovery.AsyncReceiver.open(apply=print, table_prefix="r_")

@@ -95,6 +95,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("get", "/v1/logs/{task}"): (None, hidden),
         ("get", "/v1/queues"): (None, 200),  # It works on the same queue.
         ("post", "/v1/queues/{queue}/claim"): ({}, 403),
+        ("post", "/v1/queues/{queue}/cancel"): ({"key": "build-7"}, (200, {"cancelled": False})),
         ("get", "/v1/queues/{queue}/claimable"): (None, 403),
         ("post", "/v1/exchanges"): ({"updates": [of_worker | {"action": "finish"}]}, hidden),
         ("put", "/v1/workers/{worker}"): ({"queues": ["secret"]}, 403),

@@ -11,8 +11,6 @@ import pytest
 from recovery import App, Misconfigured, Queue
 from tests.plugins.commands import PATIENCE_SECONDS, on_sqlite, wait_for
 
-pytestmark = pytest.mark.slow
-
 MANAGE = """
 import os, sys, tempfile, time, recovery, sqlalchemy as sa
 from datetime import timedelta
@@ -79,6 +77,7 @@ def test_4_37_workers_run_in_processes_of_their_own_and_the_command_goes_on(mana
     assert "failed   export()" in output
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, 130)])
 def test_4_37_a_signal_stops_it_and_releases_the_task(manage, database_url, tmp_path, number, code):
@@ -90,6 +89,7 @@ def test_4_37_a_signal_stops_it_and_releases_the_task(manage, database_url, tmp_
         assert [(task.state, task.attempts) for task in queue.tasks()] == [("pending", 0)]
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(
     ("line", "text"),
