@@ -400,14 +400,36 @@ def test_4_17_a_named_time_wins_over_a_pause_but_for_the_last_attempt(shop, star
     assert shop.counts().ended["done"] == 20
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypatch, restarts):
+    ends_at = clock.now + 300
+    app = sending_reports(shop, 12, 3, lambda _: clock.now >= ends_at)
+    told = []
+    app.on_failure(lambda error, claim: told.append((type(error), claim.is_final)))
+    for seconds in (20, 360) if restarts else (380,):
+        with monkeypatch.context() as patch, Fleet(clock, [Worker(shop, app)], patch).running() as fleet:
+            fleet.live(seconds, tick_seconds=10)
+    assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (0, 12)
+    assert set(told) == {(Retry, False)}
+
+
 @only_sqlite
-def test_4_17_last_attempts_are_tried_ever_more_rarely_in_an_outage(shop, clock, start):
-    ends_at = clock.now + 600
-    fleet = start(sending_reports(shop, 12, 3, lambda _: clock.now >= ends_at))
-    fleet.live(50)
-    assert shop.counts().ended["failed"] == 0
-    fleet.live(900, tick_seconds=10)
-    assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (3, 9)
+@pytest.mark.parametrize(("max_attempts", "runs"), [(2, 2), (3, 4)])
+def test_4_17_tasks_that_always_name_a_time_still_fail(shop, start, max_attempts, runs):
+    ran = []
+    start(sending_reports(shop, 5, max_attempts, lambda claim: ran.append(claim.task_id))).live(900, tick_seconds=20)
+    assert shop.counts().ended["failed"] == 5
+    assert {ran.count(task_id) for task_id in ran} == {runs}
+
+
+@only_sqlite
+def test_4_17_without_a_pause_a_named_time_adds_no_attempt(shop, start):
+    ran = []
+    fleet = start(sending_reports(shop, 1, 3, lambda claim: ran.append(claim.attempt)))
+    fleet.live(10, tick_seconds=2)
+    shop.retry(shop.tasks()[0].task_id)
+    fleet.live(10, tick_seconds=2)
+    assert ran == [1, 2, 3] * 2
 
 
 @only_sqlite

@@ -68,7 +68,7 @@ class Failures:
             self._in_doubt[attempt] = error
             return None
         is_final = self._decide_if_final(attempt, ending.update)
-        if not is_final and ending.update.action is not Action.FAIL:
+        if not is_final and ending.update.action is not Action.FAIL and not ending.names_time:
             return None
         self._was_final[attempt] = is_final
         return replace(attempt.claim, is_final=is_final)

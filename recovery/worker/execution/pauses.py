@@ -59,9 +59,10 @@ class Health:
     """The error class and location of recently failed first attempts, by task id. The value is None after `Later`."""
     named_times: dict[str, bool] = field(default_factory=dict)
     """Whether each recently failed task named the time of its next attempt, by task id. The latest failure is last."""
-    spared_until: float = -math.inf
-    """Until this time, the last attempt of a task that names its times is not used as a trial."""
-    spared_seconds: float = TRIAL_SECONDS
+    spared: dict[str, int] = field(default_factory=dict)
+    """How often a task's last attempt has run without being counted, by task id."""
+    uncounted_claims: dict[str, int] = field(default_factory=dict)
+    """How many of a task's claims had not been attempts when it last failed, by task id."""
     scattered_until: float = -math.inf
     """Until this time, failures are attributed to occasional bad records, so only first attempts count."""
     causes: set[str | None] = field(default_factory=set)
@@ -105,15 +106,15 @@ class Health:
         has_other_cause = claim.task_id in self.first_errors and self.first_errors[claim.task_id] not in self.causes
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
-        names_time = self._names_time(claim)
+        # If the task failed in another process, go by the latest failure in this one.
+        names_time = self.named_times.get(claim.task_id, next(reversed(self.named_times.values()), False))
         if names_time and not claim.is_last_attempt:
             return 0.0
-        trial_at = max(self.trial_at, self.spared_until) if names_time else self.trial_at
-        if now >= trial_at:
+        if now >= self.trial_at:
             self.trial_id = claim.task_id
             self.trial_at = now + TRIAL_SECONDS
             return 0.0
-        return_at = min(trial_at, now + TRIAL_SECONDS)
+        return_at = self.trial_at
         if self.trial_id is not None:  # The trial may succeed soon, but that gets less likely the longer it runs.
             trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
@@ -121,17 +122,21 @@ class Health:
         self.put_off_until = max(self.put_off_until, self.last_return_at)
         return self.last_return_at - now
 
-    def _names_time(self, claim: Claim) -> bool:
-        """Whether a task raised `Retry(seconds)`. If it failed in another process, go by the latest failure here."""
-        return self.named_times.get(claim.task_id, next(reversed(self.named_times.values()), False))
+    def spare(self, claim: Claim) -> bool:
+        """Decide whether a last attempt that is about to run will go uncounted if it raises `Retry(seconds)`."""
+        # Such a task has spent attempts during the pause, so an outage would otherwise fail it. A claim that was not an
+        # attempt shows that the task was put off, even if another process did that.
+        was_put_off = claim.fence - claim.attempt > self.uncounted_claims.get(claim.task_id, 0)
+        count = self.spared.get(claim.task_id, 0)
+        is_spared = (claim.task_id == self.trial_id or (was_put_off and not count)) and count < claim.max_attempts - 2
+        if is_spared:
+            _remember(self.spared, claim.task_id, count + 1)
+        return is_spared
 
-    def record_timing(self, claim: Claim, now: float, *, names_time: bool, was_trial: bool) -> None:
+    def record_timing(self, claim: Claim, *, names_time: bool) -> None:
         """Remember whether a failed attempt has named the time of the next one."""
-        # Such tasks soon have only their last attempts left, and then each trial in an outage costs a task.
-        if was_trial and self._names_time(claim):
-            self.spared_seconds = min(2 * self.spared_seconds, PUT_OFF_SECONDS_MAX)
-            self.spared_until = now + self.spared_seconds
         _remember(self.named_times, claim.task_id, names_time)
+        _remember(self.uncounted_claims, claim.task_id, claim.fence - claim.attempt)
 
     def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
         """Record a failed attempt. Return whether enough tasks failed in a row to pause the queue or function."""
@@ -193,8 +198,7 @@ class Health:
         self.causes.clear()
         self.is_failing = self.holds_all = False
         self.trial_id = None
-        self.last_return_at = self.spared_until = -math.inf
-        self.spared_seconds = TRIAL_SECONDS
+        self.last_return_at = -math.inf
         return was_failing
 
     def end_if_unpaused(self, unpauses: int, now: float, *, is_only_pause: bool) -> bool:
