@@ -6,8 +6,9 @@ import gc
 import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
+from contextvars import Context
 from datetime import timedelta
-from typing import Any
+from typing import Any, Final
 
 from sqlalchemy import URL, Engine, QueuePool
 from sqlalchemy.orm import Session
@@ -16,21 +17,29 @@ from recovery.app import App
 from recovery.cli.app import load_command, main
 from recovery.cli.input.apps import imported_apps
 from recovery.errors import Misconfigured
+from recovery.storage.log import warn_once
 from recovery.storage.settings import HIDDEN
 from recovery.worker.pool.processes import Processes
+
+RESTARTED_THREADS: Final = ("recovery", "sentry", "Otel")
+"""The prefixes of the names of threads whose libraries start them again after a fork."""
 
 
 def work(app: App, arguments: Sequence[str], options: Mapping[str, Any]) -> None:
     """Run `recovery work` for an App that is already imported. Raises SystemExit unless the exit code is 0."""
     if threading.current_thread() is not threading.main_thread():
         raise Misconfigured("app.work() handles signals, so call it in the main thread. Elsewhere, use a Worker.")
+    if app.database.borrowed_queue() is not None:
+        raise Misconfigured("app.work() cannot run in a worker or under redirect(). In a test, use run_claimable.")
     _close_connections()
+    _warn_about_threads()
     name = ", ".join(app.routes) or "the App"  # The worker's first line shows this name.
     imported_apps[name] = app
     Processes.is_in_application = True
     environment = dict(os.environ)  # The command hides the database's URL from handlers.
     try:
-        main(["work", f"--app={name}", *_flags(options), *arguments])
+        # The caller's context variables, such as those of a Flask command, must not be shared by all tasks.
+        Context().run(main, ["work", f"--app={name}", *_flags(options), *arguments])
     except SystemExit as ending:
         if ending.code:
             raise
@@ -43,6 +52,7 @@ def work(app: App, arguments: Sequence[str], options: Mapping[str, Any]) -> None
 
 def _close_connections() -> None:
     """Close the application's idle connections, so that no two worker processes share one. Raises Misconfigured."""
+    gc.unfreeze()  # An earlier call has frozen its objects, which hides them from `get_objects`.
     gc.collect()
     # Handlers may use any engine, not only the App's. `type` is safe for proxies such as Flask's `request`.
     users = [item for item in gc.get_objects() if issubclass(type(item), Engine | Session)]
@@ -51,6 +61,12 @@ def _close_connections() -> None:
     for user in users:
         if isinstance(user, Engine) and isinstance(user.pool, QueuePool) and user.pool.checkedin():
             user.dispose(close=not user.dialect.is_async)
+
+
+def _warn_about_threads() -> None:
+    others = (thread.name for thread in threading.enumerate() if thread is not threading.current_thread())
+    if names := ", ".join(name for name in others if not name.startswith(RESTARTED_THREADS)):
+        warn_once(f"These threads will not run in the worker's processes: {names}. Start them in an on_start hook.")
 
 
 def _flags(options: Mapping[str, Any]) -> Iterator[str]:

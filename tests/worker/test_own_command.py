@@ -7,8 +7,10 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import sqlalchemy as sa
 
 from recovery import App, Misconfigured, Queue
+from recovery.testing import redirect
 from tests.plugins.commands import PATIENCE_SECONDS, on_sqlite, wait_for
 
 MANAGE = """
@@ -67,13 +69,18 @@ def test_4_37_workers_run_in_processes_of_their_own_and_the_command_goes_on(mana
         'app.work(["--drain"], concurrency=2, queue=["default"], timeout=timedelta(minutes=1), principal="boss")',
         "assert [app.get_queue().result(task_id, 0) for task_id in task_ids] == [[os.getpid(), True]] * 6",
         "assert os.path.exists(folder.name) and os.environ['RECOVERY_URL'] == sys.argv[1]",
+        "task_ids = [export.send().task_id]",
+        "engine.connect().close()",
+        "app.work(drain=True)",
+        "assert app.get_queue().result(task_ids[0], 0) == [os.getpid(), True]",
         "export.send(is_bad=True)",
         "print('went on')",
         "app.work(drain=True)",
         RECOVERY_URL=database_url,
     )
     code, output = ending(process)
-    assert (code, output.count("done     export()"), output.count("went on")) == (1, 6, 1), output
+    assert (code, output.count("done     export()"), output.count("went on")) == (1, 7, 1), output
+    assert "Warning" not in output
     assert "failed   export()" in output
 
 
@@ -108,3 +115,33 @@ def test_4_37_a_mistake_is_explained(manage, line, text):
 def test_4_37_it_needs_the_main_thread():
     with ThreadPoolExecutor(1) as thread, pytest.raises(Misconfigured, match="main thread"):
         thread.submit(App().work).result()
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_37_tasks_get_no_context_from_the_command_and_their_spans_are_sent(manage):
+    process = manage(
+        "import contextvars, threading",
+        "from opentelemetry import trace",
+        "from opentelemetry.sdk.trace import TracerProvider, export",
+        "trace.set_tracer_provider(provider := TracerProvider())",
+        "exporter = export.ConsoleSpanExporter(formatter=lambda span: f'span of {span.attributes} ')",
+        "provider.add_span_processor(export.BatchSpanProcessor(exporter))",
+        "threading.Thread(target=time.sleep, args=[600], name='analytics', daemon=True).start()",
+        "tenant = contextvars.ContextVar('tenant', default='nobody')",
+        "tenant.set('the command')",
+        "app.task(lambda: print('for', tenant.get()), name='greet').send()",
+        "Session.remove()",
+        "app.work(drain=True)",
+    )
+    code, output = ending(process)
+    assert (code, output.count("for nobody"), output.count("'recovery.attempt': 1")) == (0, 1, 1), output
+    assert "will not run in the worker's processes: analytics. " in output
+
+
+def test_4_37_a_test_cannot_serve_the_real_database():
+    app = App()
+    engine = sa.create_engine("sqlite://")
+    with redirect(app, engine), pytest.raises(Misconfigured, match="run_claimable"):
+        app.work(drain=True)
+    engine.dispose()

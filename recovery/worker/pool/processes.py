@@ -295,11 +295,13 @@ class Processes:
 
 
 def _forget_exit_functions() -> None:
-    """Drop the parent's `atexit` functions, which may delete its files. Logs and error reports are still flushed."""
+    """Drop the parent's `atexit` functions, which may delete its files. Logs, errors and spans are still flushed."""
     atexit._clear()
     atexit.register(logging.shutdown)
     if sentry := sys.modules.get("sentry_sdk"):
         atexit.register(sentry.flush)
+    if trace := sys.modules.get("opentelemetry.trace"):
+        atexit.register(lambda: getattr(trace.get_tracer_provider(), "force_flush", bool)())
 
 
 def _run_exit_functions(code: int) -> None:
