@@ -8,7 +8,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range, retried_attempts
+from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository
 from recovery.repositories.tasks.put_off import waiting_since
@@ -70,7 +70,6 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
     slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
-    attempt_slot = rounded_down((settings.tables.journal.c.ended_at - start) / interval_seconds)
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))
     recent = sa.select(slot.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
@@ -81,13 +80,13 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     if sum(row.tasks for row in groups) > EXACT_TASKS:
         groups = []
         sampled += states.TASK_BAD_ENDS
-    for sample in Sampler(Unit(connection, settings)).samples(first or 0, last or 0, EXACT_TASKS, SAMPLES):
+    sampler = Sampler(Unit(connection, settings))
+    for sample in sampler.samples(first or 0, last or 0, EXACT_TASKS, SAMPLES):
         rows = [row for row in connection.execute(_grouped(sample.restrict(recent))) if row.state in sampled]
         result.is_estimate |= sample.is_estimate and bool(rows)
         groups += rows
-        retried: Any = connection.execute(retried_attempts(settings.tables, start, attempt_slot, sample))
-        for index, attempts in retried:
-            result.intervals[min(index, count - 1)].failed_attempts += round(attempts)
+        for seconds, task in sampler.retried_attempts(sample, start):
+            result.intervals[min(seconds // interval_seconds, count - 1)].failed_attempts += round(task.weight)
             result.is_estimate |= sample.is_estimate
     for row in groups:
         interval = result.intervals[min(row.slot, count - 1)]

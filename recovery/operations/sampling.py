@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, cached_alias, first_by
 from recovery.repositories.entries import first_claimed_at, is_failed_attempt
 from recovery.repositories.tasks.put_off import waiting_since
-from recovery.storage.backends.sql import is_same, json_values
+from recovery.storage.backends.sql import is_same, json_values, rounded_down
 from recovery.storage.schema import Tables
 
 PRIME: Final = 2_147_483_647
@@ -79,6 +79,19 @@ class Sampler(Repository):
         if strides:
             yield _thin_sample(tasks, probes, strides, first)
 
+    def retried_attempts(self, sample: Sample, since: float, *columns: Any) -> Iterator[tuple[int, Any]]:
+        """Yield each attempt that failed without ending its task: its seconds after `since`, and its task's row."""
+        tasks = self.tables.tasks
+        ended_at = self.tables.journal.c.ended_at
+        # Use a subquery, because PostgreSQL plans a join badly when an outage has suddenly filled the journal.
+        seconds = sa.select(sa.func.aggregate_strings(sa.cast(rounded_down(ended_at - since), sa.Text), " "))
+        seconds = seconds.where(is_failed_attempt(self.tables), ended_at >= since).correlate(tasks)
+        has_entries = (tasks.c.fence > 1) | tasks.c.last_error.is_not(None)
+        is_recent = sa.func.coalesce(tasks.c.ended_at, since) >= since
+        rows = sa.select(seconds.scalar_subquery().label("seconds"), *columns).where(has_entries, is_recent)
+        for row in self.execute(sample.restrict(rows)).all():
+            yield from ((int(second), row) for second in (row.seconds or "").split())
+
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:
     """Return a `Sample` that includes every matching task, for statistics that must be exact."""
@@ -132,15 +145,6 @@ def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement
 def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
     """Return subqueries for the lowest and the highest task row number. Each needs only one index lookup."""
     return [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
-
-
-def retried_attempts(tables: Tables, since: float, group: sa.ColumnElement[Any], sample: Sample) -> sa.Select[Any]:
-    """Build the query that counts, for each `group`, the attempts that failed after `since` without ending a task."""
-    has_entries = (tables.tasks.c.fence > 1) | tables.tasks.c.last_error.is_not(None)
-    attempts = sa.select(group.label("name")).where(has_entries, tables.journal.c.ended_at >= since)
-    entries = replace(sample, source=sample.source.join(tables.journal, is_failed_attempt(tables)))
-    rows = entries.restrict(attempts).subquery().c
-    return sa.select(rows.name, sa.func.sum(rows.weight)).group_by(rows.name)
 
 
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:

@@ -15,15 +15,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
-from recovery.operations.sampling import (
-    Sample,
-    Sampler,
-    complete_sample,
-    first_due_at,
-    is_work,
-    number_range,
-    retried_attempts,
-)
+from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.deleted_runs import DeletedRunRepository
@@ -201,11 +193,9 @@ class WorkloadRepository(Repository):
             if function is not None:
                 functions[function].add(state, seconds, weight)
         for sample in self._samples:
-            query = retried_attempts(self.tables, self.now - HOUR, function_name(self.tables), sample)
-            counts: Any = self.execute(query)
-            for function, count in counts:
-                if function is not None:
-                    functions[function].failed_attempts += float(count)
+            for _, task in Sampler(self.unit).retried_attempts(sample, self.now - HOUR, function_name(self.tables)):
+                if task.function is not None:
+                    functions[task.function].failed_attempts += task.weight
                     is_estimate |= sample.is_estimate
         stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
         return sorted(stats, key=lambda row: (-row.failed, -row.failed_attempts, -row.done, row.function))
