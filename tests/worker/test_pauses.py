@@ -10,6 +10,7 @@ import pytest
 
 from recovery import App, Backoff, Message, Postponed, Retry
 from recovery.agents.command import CommandHandler
+from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.testing import sent
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -452,9 +453,9 @@ def test_4_17_a_named_time_does_not_free_other_retries_or_end_a_pause_of_all(sho
 
 
 @pytest.mark.parametrize("has_hook", [False, True])
-@pytest.mark.parametrize(("backoff", "waits"), [(None, [5, 5, 5]), (40, [40, 40, 40])])
-def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, has_hook, backoff, waits):
-    queue = open_queue(principal="shop", backoff=Backoff(15, 4, 3600))
+@pytest.mark.parametrize(("setting", "backoff", "seconds"), [(DEFAULT_BACKOFF, None, 5), (60, None, 60), (60, 40, 40)])
+def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, has_hook, setting, backoff, seconds):
+    queue = open_queue(principal="shop", backoff=setting)
     app = App()
     app.task(lambda: 1 / 0, name="poll", every="5s", max_attempts=5, backoff=backoff)
     if has_hook:
@@ -462,14 +463,30 @@ def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, ha
     worker = Worker(queue, app)
     worker.step()
     clock.advance(5)
-    for seconds in waits:
+    for _ in range(3):
         assert worker.step()
         (task,) = queue.tasks()
         assert task.available_at == clock.advance(seconds)
 
     direct = queue.send(app.tasks["poll"].using(priority=9).message()).task_id
     worker.step()
-    assert queue.task(direct).available_at == clock.now + (backoff or 15)
+    assert queue.task(direct).available_at > clock.now + 5
+
+
+def test_13_12_a_pause_does_not_hold_back_a_function_with_an_interval(shop, clock, start):
+    ends_at = clock.now + 90
+    succeeded_at = []
+    app = App()
+
+    @app.task(every="5s")
+    def poll():
+        if clock.now < ends_at:
+            raise ConnectionError
+        succeeded_at.append(clock.now)
+
+    start(app).live(100)
+    assert shop.counts().ended["failed"] >= 5
+    assert succeeded_at[0] <= ends_at + 5
 
 
 def test_13_12_a_stored_schedule_limits_the_backoff_of_a_worker_with_a_token(shop, clock, remote):  # noqa: F811

@@ -10,6 +10,7 @@ from recovery import handlers
 from recovery.app import Route
 from recovery.errors import Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of
+from recovery.model.intervals import Interval
 from recovery.model.messages import Claim, Duration, as_seconds
 from recovery.model.workflows.approvals import ApprovalRequirement
 
@@ -32,6 +33,7 @@ class Callee:
         )
         self.handler = route.handler
         self.backoff = route.backoff
+        self.has_interval = isinstance(route.cron, Interval)
         self.permanent = route.permanent
         timeout = timeout_seconds if route.timeout_seconds is None else route.timeout_seconds
         self.timeout_seconds: float | None = as_seconds(timeout, "timeout_seconds", Misconfigured)
