@@ -473,6 +473,18 @@ def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, ha
     assert queue.task(direct).available_at > clock.now + 5
 
 
+def test_13_12_a_hook_does_not_undo_the_limit_before_a_deadline(open_queue, clock):
+    queue = open_queue(principal="shop", backoff=DEFAULT_BACKOFF)
+    app = App()
+    app.task(lambda: 1 / 0, name="poll", every="5s", max_attempts=5, expires_in=30)
+    app.on_failure(lambda *_: None)
+    worker = Worker(queue, app)
+    for _ in range(6):
+        worker.step()
+        clock.advance(5)
+    assert [(task.state, task.attempts) for task in queue.tasks()] == [("failed", 5)]
+
+
 def test_13_12_a_pause_does_not_hold_back_a_function_with_an_interval(shop, clock, start):
     ends_at = clock.now + 90
     succeeded_at = []

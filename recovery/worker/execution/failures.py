@@ -80,7 +80,8 @@ class Failures:
         if update.action is not Action.FAIL:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
         # Fix the retry delay now, so that the database reaches the same conclusion.
-        if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
+        # A service applies its own backoff, and the database limits that of a function with an interval.
+        if update.delay is None and not (self._queue.runtime.is_service or attempt.callee.has_interval):
             update.default_delay = settings.backoff_seconds(claim.attempt)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
         if database_time + (update.delay or update.default_delay or 0.0) >= claim.deadline:
