@@ -81,13 +81,14 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
         groups = []
         sampled += states.TASK_BAD_ENDS
     sampler = Sampler(Unit(connection, settings))
-    for sample in sampler.samples(first or 0, last or 0, EXACT_TASKS, SAMPLES):
+    samples = list(sampler.samples(first or 0, last or 0, EXACT_TASKS, SAMPLES))
+    for sample in samples:
         rows = [row for row in connection.execute(_grouped(sample.restrict(recent))) if row.state in sampled]
         result.is_estimate |= sample.is_estimate and bool(rows)
         groups += rows
-        for seconds, task in sampler.retried_attempts(sample, start):
-            result.intervals[min(seconds // interval_seconds, count - 1)].failed_attempts += round(task.weight)
-            result.is_estimate |= sample.is_estimate
+    for seconds, task in sampler.retried_attempts(samples, start, EXACT_TASKS):
+        result.intervals[min(seconds // interval_seconds, count - 1)].failed_attempts += round(task.weight)
+        result.is_estimate |= task.weight != 1
     for row in groups:
         interval = result.intervals[min(row.slot, count - 1)]
         interval.done += round(row.tasks) * (row.state == states.DONE)

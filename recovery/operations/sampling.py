@@ -7,7 +7,7 @@ statistics would need an extra index or counter, which would slow down every tas
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
@@ -20,7 +20,7 @@ from recovery.repositories.base import Repository, cached_alias, first_by
 from recovery.repositories.entries import first_claimed_at, is_failed_attempt
 from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values, rounded_down
-from recovery.storage.schema import Tables
+from recovery.storage.schema import Tables, in_state
 
 PRIME: Final = 2_147_483_647
 GOLDEN_STEP: Final = 1_327_217_885
@@ -79,8 +79,10 @@ class Sampler(Repository):
         if strides:
             yield _thin_sample(tasks, probes, strides, first)
 
-    def retried_attempts(self, sample: Sample, since: float, *columns: Any) -> Iterator[tuple[int, Any]]:
-        """Yield each attempt that failed without ending its task: its seconds after `since`, and its task's row."""
+    def retried_attempts(
+        self, samples: Iterable[Sample], since: float, exact_count: int, *columns: Any
+    ) -> list[tuple[int, Any]]:
+        """Return each attempt that failed without ending its task: its seconds after `since`, and its task's row."""
         tasks = self.tables.tasks
         ended_at = self.tables.journal.c.ended_at
         # Use a subquery, because PostgreSQL plans a join badly when an outage has suddenly filled the journal.
@@ -89,8 +91,17 @@ class Sampler(Repository):
         has_entries = (tasks.c.fence > 1) | tasks.c.last_error.is_not(None)
         is_recent = sa.func.coalesce(tasks.c.ended_at, since) >= since
         rows = sa.select(seconds.scalar_subquery().label("seconds"), *columns).where(has_entries, is_recent)
-        for row in self.execute(sample.restrict(rows)).all():
-            yield from ((int(second), row) for second in (row.seconds or "").split())
+        found: list[Any] = []
+        # A sample would miss the few tasks that are still in trouble, so read them all unless there are too many.
+        is_retrying = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0)
+        for is_troubled in (is_retrying, in_state(tasks, *states.TASK_BAD_ENDS)):
+            exact = self.execute(complete_sample(tasks, is_troubled).restrict(rows).limit(exact_count + 1)).all()
+            if len(exact) <= exact_count:
+                found += exact
+                rows = rows.where(~is_troubled)
+        for sample in samples:
+            found += self.execute(sample.restrict(rows))
+        return [(int(second), row) for row in found for second in (row.seconds or "").split()]
 
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:

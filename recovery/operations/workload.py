@@ -192,11 +192,11 @@ class WorkloadRepository(Repository):
         for function, seconds, state, weight in rows:
             if function is not None:
                 functions[function].add(state, seconds, weight)
-        for sample in self._samples:
-            for _, task in Sampler(self.unit).retried_attempts(sample, self.now - HOUR, function_name(self.tables)):
-                if task.function is not None:
-                    functions[task.function].failed_attempts += task.weight
-                    is_estimate |= sample.is_estimate
+        name = function_name(self.tables)
+        for _, task in Sampler(self.unit).retried_attempts(self._samples, self.now - HOUR, EXACT_TASKS, name):
+            if task.function is not None:
+                functions[task.function].failed_attempts += task.weight
+                is_estimate |= task.weight != 1
         stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
         return sorted(stats, key=lambda row: (-row.failed, -row.failed_attempts, -row.done, row.function))
 

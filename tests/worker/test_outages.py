@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from recovery import App, Queue
+from recovery import App, Message, Queue
+from recovery.operations import workload
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.http.conftest import api  # noqa: F401 - fixtures
@@ -53,6 +54,13 @@ def test_8_18_failed_attempts_are_counted_before_any_task_has_failed(outage, clo
     assert (stats.done, stats.failed, stats.failed_attempts) == (0, 0, 12)
     clock.advance(failed_at[0] + 3601 - clock.now)
     assert outage.workload().functions[0].failed_attempts == 2
+
+
+def test_8_18_a_batch_does_not_hide_the_failed_attempts_of_a_small_function(outage, monkeypatch):
+    monkeypatch.setattr(workload, "EXACT_TASKS", 20)
+    outage.send_all([Message("mail", {}) for _ in range(100)])
+    (stats,) = outage.workload().functions
+    assert (stats.failed_attempts, stats.is_estimate) == (12, False)
 
 
 def test_8_18_the_last_attempt_counts_too_and_an_expiry_does_not(shop, clock):  # noqa: F811
