@@ -194,10 +194,10 @@ class ScheduleRepository(Repository):
         return ack
 
     def intervals_of(self, task_ids: Sequence[str]) -> dict[str, int]:
-        """Return the interval in seconds for each of these tasks that is the last task of an interval schedule."""
+        """Return the interval in seconds for each of these tasks that an interval schedule is waiting for."""
         schedules = self.tables.schedules
         is_wanted = is_among(schedules.c.last_task_id, "task_ids", is_one=len(task_ids) == 1)
-        lookup = sa.select(schedules.c.last_task_id, schedules.c.cron).where(is_wanted)
+        lookup = sa.select(schedules.c.last_task_id, schedules.c.cron).where(is_wanted, ~schedules.c.overlap)
         rows: Any = self.execute(lookup, **among_parameter("task_ids", task_ids))
         return {task_id: Interval(cron.removeprefix(PREFIX)).seconds for task_id, cron in rows if is_interval(cron)}
 

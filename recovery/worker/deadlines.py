@@ -14,7 +14,7 @@ from recovery.model.intervals import Interval
 from recovery.model.options import EXPIRES_IN, KEEP_SECONDS_MIN, OPTIONS
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
-from recovery.storage.settings import Backoff, checked_backoff
+from recovery.storage.settings import DEFAULT_BACKOFF, Backoff, checked_backoff
 
 GROWING_WAITS_MAX: Final = 100
 """The number of attempts after which every backoff has reached its maximum delay."""
@@ -40,8 +40,9 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
     for route, function in _task_functions(routes):
-        interval = route.cron.seconds if isinstance(route.cron, Interval) else default.cap
-        backoff = route.backoff or Backoff(default.first, default.factor, min(default.cap, interval), default.jitter)
+        backoff = route.backoff or default
+        if backoff == DEFAULT_BACKOFF and isinstance(route.cron, Interval) and not route.overlap:
+            backoff = replace(backoff, cap=min(backoff.cap, route.cron.seconds))
         expires_in = function._defaults.get("expires_in", EXPIRES_IN)
         longest_seconds = _total_seconds(replace(backoff, jitter=False), function.max_attempts - 1)
         shortest_seconds = longest_seconds / 2 if backoff.jitter else longest_seconds

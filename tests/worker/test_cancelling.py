@@ -29,6 +29,7 @@ def stubborn():
     Path("started").touch()
     while not should_stop():
         time.sleep(0.02)
+    recovery.progress("cleaning up")
     for _ in range(4):  # This is longer than a handler may take after a timeout.
         ctypes.PyDLL(None).usleep(800_000)  # Like a parser, this call holds the GIL.
         time.sleep(0.3)

@@ -473,6 +473,15 @@ def test_13_12_the_default_backoff_is_at_most_the_interval(open_queue, clock, ha
     assert queue.task(direct).available_at > clock.now + 5
 
 
+def test_13_12_a_schedule_that_does_not_wait_for_its_task_keeps_the_default_backoff(open_queue, clock):
+    queue = open_queue(principal="shop", backoff=DEFAULT_BACKOFF)
+    queue.add_schedule("poll", Message("default", {}), every=5, overlap=True)
+    clock.advance(5)
+    (ack,) = queue.fire_schedules()
+    Worker(queue, lambda _: 1 / 0).step()
+    assert queue.task(ack.task_id).available_at > clock.now + 5
+
+
 def test_13_12_a_hook_does_not_undo_the_limit_before_a_deadline(open_queue, clock):
     queue = open_queue(principal="shop", backoff=DEFAULT_BACKOFF)
     app = App()

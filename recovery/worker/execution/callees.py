@@ -33,7 +33,8 @@ class Callee:
         )
         self.handler = route.handler
         self.backoff = route.backoff
-        self.has_interval = isinstance(route.cron, Interval)
+        self.has_interval = isinstance(route.cron, Interval) and not route.overlap
+        """Whether an `every=` schedule skips its times while a task of this function waits for a retry."""
         self.permanent = route.permanent
         timeout = timeout_seconds if route.timeout_seconds is None else route.timeout_seconds
         self.timeout_seconds: float | None = as_seconds(timeout, "timeout_seconds", Misconfigured)
