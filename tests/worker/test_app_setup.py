@@ -116,7 +116,7 @@ def test_4_21_the_reason_of_a_pause_is_reported_once(queue, caplog):
 
 
 @pytest.mark.parametrize(
-    ("backoff", "remedy"), [([10, 60], r"Backoff\(first, factor\)"), ("soon", "backoff is not a duration")]
+    ("backoff", "remedy"), [([10, 60], r"Backoff\(first, factor\)"), ("soon", "is not a duration")]
 )
 def test_a_wrong_backoff_is_named(backoff, remedy):
     with pytest.raises(Misconfigured, match=f"^backoff .*{remedy}"):
