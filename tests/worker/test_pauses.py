@@ -393,44 +393,38 @@ def sending_reports(shop, count, max_attempts, is_ready):
 
 @pytest.mark.parametrize("workers", [1, 3])
 @pytest.mark.parametrize(("max_attempts", "seconds"), [(4, 6), (3, 70)])
-def test_4_17_a_named_time_wins_over_a_pause_but_for_the_last_attempt(shop, start, workers, max_attempts, seconds):
-    fleet = start(sending_reports(shop, 20, max_attempts, lambda claim: claim.attempt == 3), workers)
-    fleet.live(4, tick_seconds=2)
-    assert {task.attempts for task in shop.tasks()} <= {2, 3}
-    fleet.live(seconds - 4, tick_seconds=2)
+def test_4_17_a_named_time_wins_over_a_pause(shop, start, workers, max_attempts, seconds):
+    ran = []
+
+    def is_third_run(claim):
+        ran.append(claim.task_id)
+        return ran.count(claim.task_id) == 3
+
+    start(sending_reports(shop, 20, max_attempts, is_third_run), workers).live(seconds, tick_seconds=2)
     assert shop.counts().ended["done"] == 20
 
 
+@pytest.mark.parametrize("max_attempts", [3, 5])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypatch, restarts):
+def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypatch, restarts, max_attempts):
     ends_at = clock.now + 300
-    app = sending_reports(shop, 12, 3, lambda _: clock.now >= ends_at)
+    app = sending_reports(shop, 20, max_attempts, lambda claim: clock.now >= ends_at)
     told = []
-    app.on_failure(lambda error, claim: told.append((type(error), claim.is_final)))
-    for seconds in (20, 360) if restarts else (380,):
+    app.on_failure(lambda error, claim: told.append((type(error), claim.is_last_attempt)))
+    for seconds in (50, 330) if restarts else (380,):
         with monkeypatch.context() as patch, Fleet(clock, [Worker(shop, app)], patch).running() as fleet:
             fleet.live(seconds, tick_seconds=10)
-    assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (0, 12)
+    assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (0, 20)
     assert set(told) == {(Retry, False)}
 
 
 @only_sqlite
-@pytest.mark.parametrize(("max_attempts", "runs"), [(2, 2), (3, 4)])
-def test_4_17_tasks_that_always_name_a_time_still_fail(shop, start, max_attempts, runs):
+@pytest.mark.parametrize(("count", "attempts"), [(1, [1, 2, 3]), (5, [1, 2, 2, 3])])
+def test_4_17_tasks_that_always_name_a_time_have_their_last_attempt_once(shop, start, count, attempts):
     ran = []
-    start(sending_reports(shop, 5, max_attempts, lambda claim: ran.append(claim.task_id))).live(900, tick_seconds=20)
-    assert shop.counts().ended["failed"] == 5
-    assert {ran.count(task_id) for task_id in ran} == {runs}
-
-
-@only_sqlite
-def test_4_17_without_a_pause_a_named_time_adds_no_attempt(shop, start):
-    ran = []
-    fleet = start(sending_reports(shop, 1, 3, lambda claim: ran.append(claim.attempt)))
-    fleet.live(10, tick_seconds=2)
-    shop.retry(shop.tasks()[0].task_id)
-    fleet.live(10, tick_seconds=2)
-    assert ran == [1, 2, 3] * 2
+    start(sending_reports(shop, count, 3, lambda claim: ran.append(claim.attempt))).live(900, tick_seconds=20)
+    assert shop.counts().ended["failed"] == count
+    assert sorted(ran) == sorted(attempts * count)
 
 
 @only_sqlite
@@ -442,7 +436,7 @@ def test_4_17_a_named_time_does_not_free_other_retries_or_end_a_pause_of_all(sho
     billing.error = Retry(2)
     (named,) = billing.send(max_attempts=5)
     fleet.live(30)
-    assert [shop.task(task_id).attempts for task_id in (*plain, named)] == [1] * 6 + [4]
+    assert [shop.task(task_id).attempts for task_id in (*plain, named)] == [1] * 6 + [3]
 
     billing.error = Retry(10)
     (held,) = billing.send(max_attempts=5)
@@ -486,12 +480,23 @@ def test_13_12_a_hook_does_not_undo_the_limit_before_a_deadline(open_queue, cloc
     queue = open_queue(principal="shop", backoff=DEFAULT_BACKOFF)
     app = App()
     app.task(lambda: 1 / 0, name="poll", every="5s", max_attempts=5, expires_in=30)
-    app.on_failure(lambda *_: None)
+    told = []
+    app.on_failure(lambda error, claim: told.append((type(error), claim.is_final)))
     worker = Worker(queue, app)
     for _ in range(6):
         worker.step()
         clock.advance(5)
     assert [(task.state, task.attempts) for task in queue.tasks()] == [("failed", 5)]
+    assert told == [(ZeroDivisionError, False)] * 4 + [(ZeroDivisionError, True)]
+
+
+@only_sqlite
+def test_13_12_a_pause_holds_back_the_tasks_that_others_send_to_a_function_with_an_interval(shop, start):
+    app = App()
+    sync = app.task(lambda: 1 / 0, name="sync", every="1h")
+    shop.send_all([sync.message() for _ in range(10)])
+    start(app).live(30)
+    assert [task.attempts for task in shop.tasks()] == [1] * 10
 
 
 def test_13_12_a_pause_does_not_hold_back_a_function_with_an_interval(shop, clock, start):

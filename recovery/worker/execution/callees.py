@@ -12,6 +12,7 @@ from recovery.errors import Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of
 from recovery.model.intervals import Interval
 from recovery.model.messages import Claim, Duration, as_seconds
+from recovery.model.schedules import FUNCTION_PREFIX
 from recovery.model.workflows.approvals import ApprovalRequirement
 
 
@@ -33,8 +34,7 @@ class Callee:
         )
         self.handler = route.handler
         self.backoff = route.backoff
-        self.has_interval = isinstance(route.cron, Interval) and not route.overlap
-        """Whether an `every=` schedule skips its times while a task of this function waits for a retry."""
+        self._interval = route.cron.seconds if isinstance(route.cron, Interval) and not route.overlap else None
         self.permanent = route.permanent
         timeout = timeout_seconds if route.timeout_seconds is None else route.timeout_seconds
         self.timeout_seconds: float | None = as_seconds(timeout, "timeout_seconds", Misconfigured)
@@ -58,6 +58,10 @@ class Callee:
             _ = function._readers
             first, second, *_ = *signature_of(self.handler).parameters, None, None
             self._is_session_first = first == "session" or second == "claim"
+
+    def interval_of(self, claim: Claim) -> int | None:
+        """Return the function's `every=` in seconds if its schedule has sent this task, and now waits for it."""
+        return self._interval if claim.message_id.startswith(FUNCTION_PREFIX) else None
 
     def unknown_parameter(self, claim: Claim) -> str | None:
         """Return the name of an argument in a task's payload that the task function does not accept, or None."""

@@ -15,6 +15,7 @@ from recovery.model.exchange import Action, OverBudgetTask, Update
 from recovery.model.messages import Claim
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
+from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.state import WorkerState
 
@@ -80,9 +81,9 @@ class Failures:
         if update.action is not Action.FAIL:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
         # Fix the retry delay now, so that the database reaches the same conclusion.
-        # A service applies its own backoff, and the database limits that of a function with an interval.
-        if update.delay is None and not (self._queue.runtime.is_service or attempt.callee.has_interval):
-            update.default_delay = settings.backoff_seconds(claim.attempt)
+        if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
+            interval = attempt.callee.interval_of(claim) if settings.backoff == DEFAULT_BACKOFF else None
+            update.default_delay = min(settings.backoff_seconds(claim.attempt), interval or DELAY_SECONDS_MAX)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
         if database_time + (update.delay or update.default_delay or 0.0) >= claim.deadline:
             update.delay = DELAY_SECONDS_MAX  # Ensure that the database also finds the retry past the deadline.

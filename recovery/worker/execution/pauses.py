@@ -21,7 +21,8 @@ SPACING_SECONDS_MIN: Final = 0.001
 """The minimum spacing between delayed retries. It preserves their order, so that each gets a turn as the trial."""
 SPACING_SECONDS_MAX: Final = 2.0
 SCATTERED_SECONDS: Final = 600.0
-FIRST_ERRORS_MAX: Final = 1_000
+TASKS_MAX: Final = 1_000
+"""How many tasks a worker remembers for each queue or function."""
 
 
 class Spacing:
@@ -59,10 +60,8 @@ class Health:
     """The error class and location of recently failed first attempts, by task id. The value is None after `Later`."""
     named_times: dict[str, bool] = field(default_factory=dict)
     """Whether each recently failed task named the time of its next attempt, by task id. The latest failure is last."""
-    spared: dict[str, int] = field(default_factory=dict)
-    """How often a task's last attempt has run without being counted, by task id."""
-    uncounted_claims: dict[str, int] = field(default_factory=dict)
-    """How many of a task's claims had not been attempts when it last failed, by task id."""
+    spared: set[str] = field(default_factory=set)
+    """The ids of the tasks that have had their uncounted run in the current pause."""
     scattered_until: float = -math.inf
     """Until this time, failures are attributed to occasional bad records, so only first attempts count."""
     causes: set[str | None] = field(default_factory=set)
@@ -106,11 +105,11 @@ class Health:
         has_other_cause = claim.task_id in self.first_errors and self.first_errors[claim.task_id] not in self.causes
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
-        # If the task failed in another process, go by the latest failure in this one.
-        names_time = self.named_times.get(claim.task_id, next(reversed(self.named_times.values()), False))
-        if names_time and not claim.is_last_attempt:
+        if claim.attempt < claim.max_attempts - 1 and self._names_time(claim):
             return 0.0
-        if now >= self.trial_at:
+        # Let a task with an attempt to spare be the trial, by keeping last attempts back a little longer.
+        yields_seconds = PUT_OFF_SECONDS if claim.is_last_attempt and self.spared else 0.0
+        if now >= self.trial_at + yields_seconds:
             self.trial_id = claim.task_id
             self.trial_at = now + TRIAL_SECONDS
             return 0.0
@@ -120,23 +119,24 @@ class Health:
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
         self.last_return_at = max(return_at, self.last_return_at + spacing.seconds, spacing.reserve(now))
         self.put_off_until = max(self.put_off_until, self.last_return_at)
-        return self.last_return_at - now
+        return self.last_return_at - now + yields_seconds
 
     def spare(self, claim: Claim) -> bool:
-        """Decide whether a last attempt that is about to run will go uncounted if it raises `Retry(seconds)`."""
-        # Such a task has spent attempts during the pause, so an outage would otherwise fail it. A claim that was not an
-        # attempt shows that the task was put off, even if another process did that.
-        was_put_off = claim.fence - claim.attempt > self.uncounted_claims.get(claim.task_id, 0)
-        count = self.spared.get(claim.task_id, 0)
-        is_spared = (claim.task_id == self.trial_id or (was_put_off and not count)) and count < claim.max_attempts - 2
-        if is_spared:
-            _remember(self.spared, claim.task_id, count + 1)
-        return is_spared
+        """Decide whether a retry runs despite the pause, and goes uncounted if it raises `Retry(seconds)` again."""
+        # If a task's last attempt but one were counted, each trial in an outage would fail a task.
+        is_due = self.is_failing and not self.holds_all and claim.attempt == claim.max_attempts - 1
+        if not is_due or not self._names_time(claim) or claim.task_id in self.spared or len(self.spared) >= TASKS_MAX:
+            return False
+        self.spared.add(claim.task_id)
+        return True
+
+    def _names_time(self, claim: Claim) -> bool:
+        """Whether a task raised `Retry(seconds)`. If it failed in another process, go by the latest failure here."""
+        return self.named_times.get(claim.task_id, next(reversed(self.named_times.values()), False))
 
     def record_timing(self, claim: Claim, *, names_time: bool) -> None:
         """Remember whether a failed attempt has named the time of the next one."""
         _remember(self.named_times, claim.task_id, names_time)
-        _remember(self.uncounted_claims, claim.task_id, claim.fence - claim.attempt)
 
     def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
         """Record a failed attempt. Return whether enough tasks failed in a row to pause the queue or function."""
@@ -196,6 +196,7 @@ class Health:
         was_failing = self.is_failing
         self.failed_ids.clear()
         self.causes.clear()
+        self.spared.clear()
         self.is_failing = self.holds_all = False
         self.trial_id = None
         self.last_return_at = -math.inf
@@ -224,7 +225,7 @@ def _remember(by_task: dict[str, Any], task_id: str, value: object) -> None:
     """Add a value as the last one, and forget the oldest if there are too many."""
     by_task.pop(task_id, None)
     by_task[task_id] = value
-    if len(by_task) > FIRST_ERRORS_MAX:
+    if len(by_task) > TASKS_MAX:
         del by_task[next(iter(by_task))]
 
 
