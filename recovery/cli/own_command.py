@@ -6,7 +6,7 @@ import gc
 import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextvars import Context
+from contextvars import Context, copy_context
 from datetime import timedelta
 from typing import Any, Final
 
@@ -38,8 +38,7 @@ def work(app: App, arguments: Sequence[str], options: Mapping[str, Any]) -> None
     Processes.is_in_application = True
     environment = dict(os.environ)  # The command hides the database's URL from handlers.
     try:
-        # The caller's context variables, such as those of a Flask command, must not be shared by all tasks.
-        Context().run(main, ["work", f"--app={name}", *_flags(options), *arguments])
+        _context_for_tasks(app).run(main, ["work", f"--app={name}", *_flags(options), *arguments])
     except SystemExit as ending:
         if ending.code:
             raise
@@ -61,6 +60,15 @@ def _close_connections() -> None:
     for user in users:
         if isinstance(user, Engine) and isinstance(user.pool, QueuePool) and user.pool.checkedin():
             user.dispose(close=not user.dialect.is_async)
+
+
+def _context_for_tasks(app: App) -> Context:
+    """Copy the caller's context variables, except those of which each task needs its own, such as Flask's `g`."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if not variable.name.startswith("flask.") and variable not in app.database.carry:
+            context.run(variable.set, value)
+    return context
 
 
 def _warn_about_threads() -> None:

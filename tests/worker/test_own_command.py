@@ -119,23 +119,23 @@ def test_4_37_it_needs_the_main_thread():
 
 @pytest.mark.slow
 @on_sqlite
-def test_4_37_tasks_get_no_context_from_the_command_and_their_spans_are_sent(manage):
+def test_4_37_tasks_get_the_commands_setup_but_not_its_flask_context(manage):
     process = manage(
-        "import contextvars, threading",
+        "import decimal, flask, threading",
         "from opentelemetry import trace",
         "from opentelemetry.sdk.trace import TracerProvider, export",
         "trace.set_tracer_provider(provider := TracerProvider())",
         "exporter = export.ConsoleSpanExporter(formatter=lambda span: f'span of {span.attributes} ')",
         "provider.add_span_processor(export.BatchSpanProcessor(exporter))",
         "threading.Thread(target=time.sleep, args=[600], name='analytics', daemon=True).start()",
-        "tenant = contextvars.ContextVar('tenant', default='nobody')",
-        "tenant.set('the command')",
-        "app.task(lambda: print('for', tenant.get()), name='greet').send()",
+        "decimal.getcontext().prec = 7",
+        "flask.Flask('shop').app_context().push()",
+        "app.task(lambda: print(decimal.getcontext().prec, flask.has_app_context()), name='greet').send()",
         "Session.remove()",
         "app.work(drain=True)",
     )
     code, output = ending(process)
-    assert (code, output.count("for nobody"), output.count("'recovery.attempt': 1")) == (0, 1, 1), output
+    assert (code, output.count("7 False"), output.count("'recovery.attempt': 1")) == (0, 1, 1), output
     assert "will not run in the worker's processes: analytics. " in output
 
 
