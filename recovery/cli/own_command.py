@@ -63,7 +63,7 @@ def _close_connections() -> None:
 
 
 def _context_for_tasks(app: App) -> Context:
-    """Copy the caller's context variables, except those of which each task needs its own, such as Flask's `g`."""
+    """Copy the caller's context variables. Leave out those that tasks must not share, such as Flask's `g`."""
     context = Context()
     for variable, value in copy_context().items():
         if not variable.name.startswith("flask.") and variable not in app.database.carry:

@@ -91,17 +91,17 @@ class Sampler(Repository):
         has_entries = (tasks.c.fence > 1) | tasks.c.last_error.is_not(None)
         is_recent = sa.func.coalesce(tasks.c.ended_at, since) >= since
         rows = sa.select(seconds.scalar_subquery().label("seconds"), *columns).where(has_entries, is_recent)
-        found: list[Any] = []
+        task_rows: list[Any] = []
         # A sample would miss the few tasks that are still in trouble, so read them all unless there are too many.
         is_retrying = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0)
         for is_troubled in (is_retrying, in_state(tasks, *states.TASK_BAD_ENDS)):
             exact = self.execute(complete_sample(tasks, is_troubled).restrict(rows).limit(exact_count + 1)).all()
             if len(exact) <= exact_count:
-                found += exact
+                task_rows += exact
                 rows = rows.where(~is_troubled)
         for sample in samples:
-            found += self.execute(sample.restrict(rows))
-        return [(int(second), row) for row in found for second in (row.seconds or "").split()]
+            task_rows += self.execute(sample.restrict(rows))
+        return [(int(second), row) for row in task_rows for second in (row.seconds or "").split()]
 
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:

@@ -166,7 +166,7 @@ class EarlyDeletionRepository(Repository):
         requests = self._lock_requests(candidates)
         deletable = {row.number: row for request in requests.values() for row in _deletable_tasks(request, now)}
         failed = {root for root, request in requests.items() if any(map(_has_failed, request))}
-        # These replies are locked, so each delivery comes after this transaction, and has its task checked again.
+        # Delivering a reply schedules a new check of its task. The replies are locked, so none is delivered meanwhile.
         undelivered = {row.number for request in requests.values() for row in request if row.has_undelivered_reply()}
         for row in candidates:
             if (row.root or row.number) in failed:

@@ -32,9 +32,9 @@ def stubborn():
     recovery.progress("cleaning up")
     for _ in range(4):  # This is longer than a handler may take after a timeout.
         ctypes.PyDLL(None).usleep(800_000)  # Like a parser, this call holds the GIL.
-        time.sleep(0.3)
+        time.sleep(0.3)  # The worker's own threads run here.
     Path("ignored").touch()
-    time.sleep(600)
+    time.sleep(600)  # Until its process is replaced.
 """
 
 
@@ -63,7 +63,7 @@ def test_4_9_a_handler_is_interrupted_long_before_its_renewal(shop, request, end
 
     async def in_loop(payload):
         began.set()
-        await asyncio.sleep(600)
+        await asyncio.sleep(600)  # Until it is cancelled.
 
     app = App()
     app.handler("default", slots=2)(in_loop if is_async else in_thread)

@@ -32,7 +32,7 @@ def export(session, is_bad: bool = False):
 @app.task(queue="slow")
 def sleep():
     Path("started").touch()
-    time.sleep(600)
+    time.sleep(600)  # Until the signal stops it.
 
 Session.execute(sa.text("SELECT 1"))
 """

@@ -409,13 +409,13 @@ def test_4_17_a_named_time_wins_over_a_pause(shop, start, workers, max_attempts,
 def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypatch, restarts, max_attempts):
     ends_at = clock.now + 300
     app = sending_reports(shop, 20, max_attempts, lambda claim: clock.now >= ends_at)
-    told = []
-    app.on_failure(lambda error, claim: told.append((type(error), claim.is_last_attempt)))
+    hook_calls = []
+    app.on_failure(lambda error, claim: hook_calls.append((type(error), claim.is_last_attempt)))
     for seconds in (50, 330) if restarts else (380,):
         with monkeypatch.context() as patch, Fleet(clock, [Worker(shop, app)], patch).running() as fleet:
             fleet.live(seconds, tick_seconds=10)
     assert (shop.counts().ended["failed"], shop.counts().ended["done"]) == (0, 20)
-    assert set(told) == {(Retry, False)}
+    assert set(hook_calls) == {(Retry, False)}
 
 
 @only_sqlite
@@ -480,14 +480,14 @@ def test_13_12_a_hook_does_not_undo_the_limit_before_a_deadline(open_queue, cloc
     queue = open_queue(principal="shop", backoff=DEFAULT_BACKOFF)
     app = App()
     app.task(lambda: 1 / 0, name="poll", every="5s", max_attempts=5, expires_in=30)
-    told = []
-    app.on_failure(lambda error, claim: told.append((type(error), claim.is_final)))
+    hook_calls = []
+    app.on_failure(lambda error, claim: hook_calls.append((type(error), claim.is_final)))
     worker = Worker(queue, app)
     for _ in range(6):
         worker.step()
         clock.advance(5)
     assert [(task.state, task.attempts) for task in queue.tasks()] == [("failed", 5)]
-    assert told == [(ZeroDivisionError, False)] * 4 + [(ZeroDivisionError, True)]
+    assert hook_calls == [(ZeroDivisionError, False)] * 4 + [(ZeroDivisionError, True)]
 
 
 @only_sqlite

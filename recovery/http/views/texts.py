@@ -22,7 +22,7 @@ PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[
 LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener noreferrer">https://<b>{1}</b>{2}</a>')
 FRAME: Final = re.compile(r'^ +File "(?P<path>.*)", line .*\n(?: {4,}(?! |File ).*\n)*', re.MULTILINE)
 LIBRARY_PATH: Final = re.compile(r"^[^/]|-packages/|/lib(64)?/python[0-9.]+/")
-"""Matches the files of Python and of installed packages. The path alone decides, because it is from another machine."""
+"""Matches paths in the standard library and in installed packages. The files may be on another machine."""
 
 
 def at_own_frame(traceback: str) -> tuple[str, str, str]:

@@ -107,7 +107,7 @@ class Health:
             return 0.0
         if claim.attempt < claim.max_attempts - 1 and self._names_time(claim):
             return 0.0
-        # Let a task with an attempt to spare be the trial, by keeping last attempts back a little longer.
+        # A last attempt that fails as the trial fails its task. Delay it a little, so that another retry goes first.
         yields_seconds = PUT_OFF_SECONDS if claim.is_last_attempt and self.spared else 0.0
         if now >= self.trial_at + yields_seconds:
             self.trial_id = claim.task_id
