@@ -533,8 +533,8 @@ class App:
     def work(self, arguments: Sequence[str] = (), /, **options: Any) -> None:
         """Run `recovery work --app` for this App from your own command. Call it in the main thread.
 
-        `options` are the command's flags, as in `app.work(concurrency=2, queue=["mail"], grace="30s")`. `arguments`
-        are the same as words, such as `sys.argv[1:]`. Only `--reload` is not available.
+        `options` are the command's flags, as in `app.work(concurrency=2, queue=["mail"], grace="30s")`. To pass
+        flags in their command-line form, give a list such as `sys.argv[1:]`. Only `--reload` is not available.
 
         If the command's exit code is not 0, this raises SystemExit with that code. The worker processes are forked
         from yours, so close your sessions first.

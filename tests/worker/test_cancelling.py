@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import App, Queue
-from recovery.handlers import raise_if_interrupted
+from recovery.handlers import raise_if_interrupted, should_stop
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite, wait_for
@@ -74,6 +74,22 @@ def test_4_9_a_handler_is_interrupted_long_before_its_renewal(shop, request, end
         wait_for(lambda: outcomes)
         assert time.time() - ended_at < 10
     assert outcomes[0].kind == "lost"
+
+
+@pytest.mark.slow
+def test_4_9_a_handler_that_has_failed_its_own_task_may_clean_up(shop):
+    app = App()
+    was_told_to_stop = []
+
+    @app.task(claim=True)
+    def export(claim):
+        shop.fail(claim, "no space left", retryable=False)
+        time.sleep(2.5)  # This spans a check for cancellations.
+        was_told_to_stop.append(should_stop())
+
+    shop.send(export.message())
+    Worker(shop, app).run(drain=True)
+    assert was_told_to_stop == [False]
 
 
 @pytest.mark.slow
