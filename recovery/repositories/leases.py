@@ -40,6 +40,7 @@ STATE_COLUMNS: Final = (
 
 _State = TypeVar("_State", bound=LeaseRow)
 _Named = TypeVar("_Named", bound=NamedTaskRow | NamedReplyRow)
+_Checked = TypeVar("_Checked", bound=NamedTaskRow | NamedReplyRow)
 _Claimable = TypeVar("_Claimable", bound=ClaimableRow)
 
 
@@ -98,7 +99,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     def lock_valid(self, task_id: str, claim: Claim | Delivery) -> _Named:
         """Lock and return the task or reply that a claim refers to. Raises Fenced if the claim is not valid."""
-        row = self.lock_one(task_id)
+        return self.checked_row(self.lock_one(task_id), claim)
+
+    def checked_row(self, row: _Checked | None, claim: Claim | Delivery) -> _Checked:
+        """Return the row of a claim's task or reply. Raises Fenced if the claim is not valid."""
         if row is None:
             raise fenced(claim, f"the {self.subject} is unknown", None)
         if reason := self.refusal_reason(row, claim):

@@ -24,7 +24,7 @@ from recovery.repositories.keys import Holders, KeyRepository, blocked_tasks, na
 from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.storage.schema import Tables
-from recovery.storage.sessions import finishing
+from recovery.storage.transactions import finishing
 
 NumberedMessage = tuple[int, NewMessage]
 
@@ -114,8 +114,9 @@ class LineRepository(Repository):
         starts: dict[int, InitialState] = {}
         cancelled: list[tuple[OpenTask, str]] = []
         debounced: set[int] = set()
+        ending_id = getattr(finishing.get(self.connection), "task_id", None)
         for number, message in messages:
-            if (reason := _skip_reason(message, holder, blocked, finishing.get(self.connection))) is not None:
+            if (reason := _skip_reason(message, holder, blocked, ending_id)) is not None:
                 starts[number] = InitialState(states.CANCELLED, reason)
                 continue
             replaced = [blocked.pop(task.number) for task in _replaced_by(message, blocked)]

@@ -7,7 +7,7 @@ import math
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -154,11 +154,18 @@ class _SharedConnection:
         self._lock = threading.RLock()
         self._own_transaction: sa.RootTransaction | None = None
 
-    def beginning_before_writes(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes SQLite send BEGIN before any write, so that the test can roll it back."""
-        # Python's sqlite3 sends no BEGIN before a SAVEPOINT. A session's commit would then be permanent, and the test
-        # could not roll it back.
-        return self._backend.beginning_before_writes(self._connection)
+    @contextmanager
+    def beginning_before_writes(self) -> Iterator[None]:
+        """Make SQLite send BEGIN before any write, even a savepoint, so that the test can roll it back."""
+
+        def begin(connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
+            self._backend.begin_before_write(connection, statement)
+
+        sa.event.listen(self._connection, "before_cursor_execute", begin)
+        try:
+            yield
+        finally:
+            sa.event.remove(self._connection, "before_cursor_execute", begin)
 
     def prepare(self, *, empty: bool) -> None:
         """Create any missing tables of the queue, check the schema, and optionally delete all existing rows."""

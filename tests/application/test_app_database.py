@@ -200,9 +200,8 @@ def test_4_31_a_plain_send_joins_the_session_of_its_function(own_engine, async_u
         return 1 / order_id
 
     async def coroutine(session, order_id: int):
-        with pytest.raises(Misconfigured, match="send_async"):
-            confirm.send(order_id)
-        await asyncio.gather(confirm.send_async(order_id), confirm.send_async(order_id))
+        confirm.send(order_id)
+        await asyncio.gather(confirm.send_async(order_id))
         return 1 / order_id
 
     book = app.task(coroutine if is_async else function, session=True, max_attempts=1)

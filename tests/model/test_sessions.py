@@ -16,7 +16,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, cre
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from recovery import App, Misconfigured
+from recovery import App
 from recovery.storage.log import warn_once
 from recovery.testing import run_claimable, sent
 from tests.plugins.seeds import new_seeds
@@ -54,6 +54,7 @@ class Program:
     def __init__(self, name, chance):
         self.name, self.expected, self.closed_changes = name, set(), False
         self.warned_of = set()
+        self.sent_by_child = set()
         self.steps = chance.choices(
             [*HARMLESS * 3, *SENDS * 2, *ELSEWHERE, *CLOSING * 2, *HARMFUL], k=chance.randint(1, 6)
         )
@@ -64,8 +65,6 @@ class Program:
             if self.uses_registry and hasattr(world.factory, "registry"):
                 session = getattr(world.factory(), "sync_session", world.factory())
             with contextlib.suppress(*[Exception] * self.swallows):
-                if step in SENDS and "remove" in self.steps:  # A send joins the session that the function has used.
-                    session.connection()
                 getattr(self, f"do_{step}")(session, world, f"{self.name}/{number}")
 
     def do_add(self, session, world, name, parent=None):
@@ -115,15 +114,16 @@ class Program:
         self.expected.update(names)
 
     def do_fork(self, session, world, name):
+        if world.engine.dialect.name == "sqlite" and world.slots > 1:
+            return  # The child might wait for another slot's write lock.
         if (child := os.fork()) == 0:
             try:
                 world.mail.using(message_id=name).send()
-            except Misconfigured:
-                os._exit(1)
-            finally:
                 os._exit(0)
+            finally:
+                os._exit(1)
         if os.waitpid(child, 0)[1] == 0:
-            self.expected.add(name)
+            self.sent_by_child.add(name)
 
     def do_bare_thread(self, session, world, name):
         if world.engine.dialect.name == "postgresql":  # On SQLite, it might wait for this very function.
@@ -211,6 +211,7 @@ class World:
     def __init__(self, kind, url, slots, stack):
         url = url.replace("postgresql://", "postgresql+psycopg://")
         self.kind = kind
+        self.slots = slots
         self.engine = used = sa.create_engine(url)
         stack.callback(self.engine.dispose)
         self.factory = scoped_session(sessionmaker(used)) if kind == "scoped" else sessionmaker(used)
@@ -282,7 +283,8 @@ def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slo
         program = world.programs[task.message_id]
         story = (program.steps, program.swallows, program.uses_registry, task.reason)
         assert task.state in ("done", "failed"), story
-        assert stored[program.name] == program.warned_of | (program.expected if task.state == "done" else set()), story
+        separate = program.warned_of | program.sent_by_child
+        assert stored[program.name] == separate | (program.expected if task.state == "done" else set()), story
         assert not program.warned_of or "outside its session" in caplog.text, story
         if program.must_succeed() and (slots == 1 or backend == "postgresql"):  # SQLite's writers can get Busy.
             assert task.state == "done", story

@@ -4,14 +4,14 @@ import asyncio
 import multiprocessing
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from recovery import App, InvalidEnvelope, Misconfigured, Queue, migrate
-from recovery.storage.log import warn_once
+from recovery.storage.log import warn_once, warn_once_in_child
 from recovery.testing import redirect, run_claimable, sent, temporary_queue
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.shop import Point, plain
@@ -95,27 +95,34 @@ def test_4_31_an_app_on_another_database_sends_to_its_own(shop, new_migrated):
 @pytest.mark.slow
 @plain
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_4_33_a_forked_child_cannot_send(shop, caplog, capfd):
+@pytest.mark.parametrize("has_written", [False, True])
+def test_4_33_a_forked_child_sends_separately(shop, backend, caplog, capfd, has_written):
+    warn_once_in_child.cache_clear()
     mail = mail_of(shop.app)
+    is_locked = has_written and backend == "sqlite"
 
     def send_in_child(session):
         caplog.clear()
-        for send in (lambda: mail.send("ada"), lambda: mail.on(session).send("ada")):
-            with pytest.raises(Misconfigured, match=r"forked process.*own_transaction"):
-                send()
+        with pytest.raises(Misconfigured, match="forked process cannot use the session"):
+            mail.on(session).send("ada")
+        for to in ("bob", "cy"):
+            with pytest.raises(Misconfigured, match="one writer") if is_locked else nullcontext():
+                mail.send(to)
         assert not caplog.records, "logging can hang if another thread was logging during the fork"
-        mail.using(own_transaction=True).send("bob")
 
     @shop.task()
     def confirm(session):
+        mail.send("discarded")
+        if has_written:
+            session.execute(sa.insert(Point).values(order_id=7))
         child = multiprocessing.get_context("fork").Process(target=send_in_child, args=[session])
         child.start()
         child.join()
-        return child.exitcode
+        raise KeyError(child.exitcode)
 
-    assert run(shop, confirm.message())[0].result == 0
-    assert mails(shop.queue) == ["bob"]
-    assert capfd.readouterr().err.count("A forked process cannot send") == 1
+    assert run(shop, confirm.message())[0].last_error.startswith("KeyError: 0")
+    assert mails(shop.queue) == ([] if is_locked else ["bob", "cy"])
+    assert capfd.readouterr().err.count("unless it has a message_id") == (not is_locked)
 
 
 @coroutines
@@ -176,7 +183,7 @@ def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, ca
 
 
 @coroutines
-def test_4_33_a_send_without_await_gets_a_warning(shop, database_url, caplog):
+def test_4_33_a_send_without_await_joins(shop, database_url, caplog):
     mail = mail_of(App(url=database_url, principal="post"))
 
     @shop.app.task(session=True)
@@ -185,11 +192,12 @@ def test_4_33_a_send_without_await_gets_a_warning(shop, database_url, caplog):
         mail.send("bob")
         await mail.using(own_transaction=True).send_async("cy")
         await mail.send_async("joined")
+        await asyncio.to_thread(mail.send, "from a thread")
         raise KeyError
 
     run(shop, confirm.message())
-    assert mails(shop.queue) == ["ada", "bob", "cy"]
-    assert caplog.text.count("without await") == 1
+    assert mails(shop.queue) == ["cy"]
+    assert "(4 sent messages discarded)" in caplog.text
 
 
 @pytest.mark.parametrize("opens_queue", [False, True])
@@ -348,14 +356,15 @@ def test_4_33_a_send_does_not_join_the_savepoint_of_another_task(shop):
     async def confirm(session):
         is_nested = asyncio.Event()
         outsider = asyncio.create_task(send_when(is_nested))
-        async with session.begin_nested():
-            await asyncio.gather(mail.send_async("insider"))
-            is_nested.set()
-            with pytest.raises(Misconfigured, match="begin_nested"):
-                await outsider
+        savepoint = await session.begin_nested()
+        await asyncio.gather(mail.send_async("insider"))
+        is_nested.set()
+        await outsider
+        await shop.app.get_queue().on(session).has_open()  # This writes both messages.
+        await savepoint.rollback()
 
     run(shop, confirm.message())
-    assert mails(shop.queue) == ["insider"]
+    assert mails(shop.queue) == ["outsider"]
 
 
 @coroutines
@@ -390,7 +399,7 @@ def test_4_33_a_cancel_after_a_send_joins_too(shop, is_explicit):
 
 
 @plain
-def test_4_33_a_send_after_remove_shares_the_session_of_later_changes(shop):
+def test_4_33_a_send_after_remove_is_committed_with_later_changes(shop):
     mail = mail_of(shop.app)
     scoped = shop.app.session = scoped_session(shop.app.session)
 

@@ -155,17 +155,55 @@ def test_4_26_after_a_lost_commit_the_row_decides(shop, monkeypatch, is_stored, 
 
 
 @plain
-def test_4_26_a_commit_that_vanishes_does_not_end_the_task(shop, monkeypatch):
+def test_4_26_a_commit_that_vanishes_does_not_end_the_task(shop, monkeypatch, clock):
     dialect = shop.engine.dialect
+
+    @shop.task(claim=True)
+    def reward(session, claim):
+        session.add(Point(order_id=claim.attempt))
+        if claim.attempt == 1:
+            monkeypatch.setattr(dialect, "do_commit", dialect.do_rollback)
+
+    task = shop.run(reward.message())
+    assert (task.state, shop.points()) == ("running", [])
+    monkeypatch.undo()
+    clock.advance(61)
+    run_request(shop.queue, shop.app, task.task_id)
+    assert (shop.queue.task(task.task_id).state, shop.points()) == ("done", [2])
+
+
+@only_postgresql
+def test_4_26_a_transaction_at_another_isolation_level_is_not_committed(shop):
+    @shop.task()
+    def reward(session):
+        session.connection(execution_options={"isolation_level": "REPEATABLE READ"})
+        session.add(Point(order_id=7))
+
+    assert "needs READ COMMITTED" in shop.run(reward.message()).last_error
+    assert shop.points() == []
+
+
+def test_4_26_a_function_without_statements_is_atomic_too(shop):
+    """From the third task on, the worker's statements bypass SQLAlchemy, and no statement has begun the transaction."""
 
     @shop.task()
     def reward(session):
-        session.add(Point(order_id=7))
-        monkeypatch.setattr(dialect, "do_commit", dialect.do_rollback)
+        shop.app.get_queue().send("mail", {})
+        sa.event.listen(session, "before_commit", lambda _: len(sent(shop.queue, "mail")) < 3 or 1 / 0)
 
-    task = shop.run(reward.message())
-    assert (task.state, shop.outcomes[0].kind, shop.failures) == ("pending", "failed", [("Failed", False)])
-    assert "lost the commit" in task.last_error
+    assert [shop.run(reward.message()).state for _ in range(4)] == ["done", "done", "done", "pending"]
+    assert len(sent(shop.queue, "mail")) == 3
+
+
+@plain
+def test_9_17_listeners_see_the_statements_that_finish_a_task(shop):
+    statements = []
+    reward = shop.task(name="reward")(lambda session: None)
+    for _ in range(3):  # The statements are compiled by now.
+        shop.run(reward.message())
+    sa.event.listen(shop.engine, "before_cursor_execute", lambda *arguments: statements.append(arguments[2]))
+    shop.run(reward.message())
+    assert any("INSERT INTO outbox" in statement for statement in statements)
 
 
 @only_postgresql

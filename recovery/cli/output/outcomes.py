@@ -102,7 +102,7 @@ def outcome_text(outcome: Outcome) -> str:
     state = "waits" if outcome.kind is Kind.SUSPENDED else outcome.state
     text = f"{state:<7}  {name}" if outcome.function is None else f"{state:<7}  {outcome.function}() {name}"
     attempt = f"attempt {outcome.attempt}: " if outcome.attempt else ""
-    text += f"  {attempt}{one_line(outcome.error)}" if outcome.error else ""
+    text += f"  {attempt}{outcome.logged_error()}" if outcome.error else ""
     if outcome.state == FAILED:
         text += f"\n         See: {suggested('show', outcome.task_id[:ID_CHARACTERS])}"
     return text

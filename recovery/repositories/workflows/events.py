@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from recovery.errors import PayloadCollision
 from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import Ack
@@ -23,15 +22,11 @@ class EventRepository(Repository):
 
         Raises PayloadCollision if the event was already emitted with a different payload.
         """
-        name = str(event.title)
         waits = EventWaitRepository(self.unit)
         waits.lock([event.task_id])
-        try:
-            (ack,) = MessageRepository(self.unit).receive([event])
-        except PayloadCollision:
-            raise PayloadCollision(name, "An event never changes. Give each occurrence its own name.") from None
+        (ack,) = MessageRepository(self.unit).receive([event])
         endings = EndingRepository(self.unit)
-        result = arrival(name, event.payload)
+        result = arrival(str(event.title), event.payload)
         rows = endings.leases.lock(waits.take(event.task_id)).values()
         endings.end(states.DONE, [(row, result) for row in rows if row.state == states.BLOCKED and not row.is_late()])
         return ack
