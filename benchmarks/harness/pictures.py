@@ -98,7 +98,7 @@ FIGURES = {
             "tasks_per_second": "Tasks per second",
             "round_trips_per_task": "Round trips of a task",
             "round_trips_per_send": "Round trips of a send",
-            "connections": "Connections of the worker",
+            "connections": "Worker connections",
         },
     ),
     "fleet": (

@@ -29,13 +29,13 @@ from workloads import (
 )
 
 
-def connect(url, name="sender"):
-    """One connection. asyncpg does not know `hostaddr`, which leads to the benchmark's proxy."""
+def connect(url, name="sender", using=asyncpg.connect, **settings):
+    """One connection, or a pool of them. asyncpg does not know `hostaddr`, which leads to the benchmark's proxy."""
     address, _, query = url.partition("?")
     options = dict(parse_qsl(query))
     if "hostaddr" in options:
         options["host"] = options.pop("hostaddr")
-    return asyncpg.connect(f"{address}?{urlencode(options)}", server_settings={"application_name": name})
+    return using(f"{address}?{urlencode(options)}", server_settings={"application_name": name}, **settings)
 
 
 @contextmanager
@@ -115,29 +115,36 @@ def serve(url):
     uvloop.run(run())
 
 
-def backlog(url, tasks, **options):
+def backlog(url, tasks, batch=1, limit=None, pool_size=0, **options):
     count = backlog_size(tasks)
     with sender(url) as (run, connection, queries):
         run(connection.execute(CREATE_ORDERS))
         run(connection.execute(FILL_ORDERS.format(count=count)))
         run(queries.enqueue(["confirm"] * count, [b"%d" % order_id for order_id in range(count)], [0] * count))
-        with serving(__name__, "serve_backlog", tasks=tasks) as worker:
+        with serving(__name__, "serve_backlog", tasks=tasks, batch=batch, limit=limit, pool_size=pool_size) as worker:
             yield from measure_backlog(url, worker, counter(url, UNCONFIRMED_ORDERS), tasks=tasks, **options)
 
 
-def serve_backlog(url, tasks):
-    """The handler's UPDATE commits by itself, on the worker's one connection."""
+def serve_backlog(url, tasks, batch, limit, pool_size):
+    """The handler's UPDATE commits by itself, on the worker's one connection or on a pool for the handlers."""
+
+    async def skip_reset(connection):
+        """By default, a pool resets a connection after each use, which costs a round trip."""
 
     async def run():
         driver = AsyncpgDriver(await connect(url, "worker"))
+        database = driver
+        if pool_size:
+            sizes = {"min_size": pool_size, "max_size": pool_size}
+            database = await connect(url, "worker", asyncpg.create_pool, reset=skip_reset, **sizes)
         queuer = PgQueuer(driver)
 
         @queuer.entrypoint("confirm")
         async def confirm(job):
-            await driver.execute(CONFIRM_ORDER.format(id="$1"), int(job.payload))
+            await database.execute(CONFIRM_ORDER.format(id="$1"), int(job.payload))
             count_task(tasks)
 
-        await queuer.qm.run(batch_size=1)
+        await queuer.qm.run(batch_size=batch, max_concurrent_tasks=limit)
 
     uvloop.run(run())
 

@@ -1,5 +1,6 @@
 """recovery itself. Only its public API and its command are measured, so that an earlier release can run this too."""
 
+import os
 import statistics
 import sys
 import time
@@ -17,6 +18,7 @@ from driver import (
     in_threads,
     latencies,
     marks,
+    serving,
 )
 from workloads import (
     CREATE_ORDERS,
@@ -24,6 +26,7 @@ from workloads import (
     INSERT_ORDER,
     UNCONFIRMED_ORDERS,
     backlog_size,
+    count_task,
     measure_backlog,
     measure_fleet,
     measure_requests,
@@ -33,6 +36,7 @@ from recovery import AuthContext, Envelope, Queue, migrate, open_engine
 
 SENDER = "benchmark"
 IDLE_SECONDS = 5.0
+SEND_ALL_MAX = 10_000
 SUSPEND = (
     "UPDATE tasks SET state = 'suspended' WHERE number <= :count",
     "UPDATE tasks SET caller = number - :count WHERE queue = 'nobody'",
@@ -179,7 +183,7 @@ def latency(url, tasks):
         return latencies(worker, lambda: queue.send("default", {"sent_at": time.monotonic()}), tasks)
 
 
-def backlog(url, tasks, **options):
+def backlog(url, tasks, in_batches=False, **options):
     from apps import confirm, engine
 
     def count_unconfirmed():
@@ -191,10 +195,33 @@ def backlog(url, tasks, **options):
         with engine.begin() as connection:
             connection.exec_driver_sql(CREATE_ORDERS)
             connection.exec_driver_sql(FILL_ORDERS.format(count=count))
-        queue.send_all([confirm.message(order_id) for order_id in range(count)])
-        with Worker("-m", "recovery", "work", "--app", "apps:shop", BENCH_TASKS=str(tasks)) as worker:
+        messages = [confirm.message(order_id) for order_id in range(count)]
+        for first in range(0, count, SEND_ALL_MAX):
+            queue.send_all(messages[first : first + SEND_ALL_MAX])
+        if in_batches:
+            worker = serving(__name__, "serve_batches", tasks=tasks)
+        else:
+            worker = Worker("-m", "recovery", "work", "--app", "apps:shop", BENCH_TASKS=str(tasks))
+        with worker:
             yield from measure_backlog(url, worker, count_unconfirmed, tasks=tasks, **options)
         check_done(queue, count)
+
+
+def serve_batches(url, tasks):
+    """Run the manual's batch program, and count its tasks."""
+    import batches
+
+    confirm = batches.confirm
+
+    def confirm_and_count(connection, order_ids):
+        for _ in order_ids:
+            count_task(tasks)
+        return confirm(connection, order_ids)
+
+    batches.confirm = confirm_and_count
+    os.environ["DATABASE_URL"] = url.replace("postgresql:", "postgresql+psycopg:", 1)
+    sys.argv.append("--forever")
+    batches.main()
 
 
 def web_requests(url, tasks):

@@ -1,9 +1,15 @@
-"""The README's example: one worker with one slot works through a backlog, and each task updates one order.
+"""The README's example: one worker process works through a backlog, and each task updates one order.
 
-With `session=True`, recovery commits the UPDATE together with the task's result. The other queues commit it by itself,
-so a crash can repeat it. Their "session" row runs the same function with a SQLAlchemy session, and their "async" rows
-send only the one statement, on the worker's own connection. The ratio is the speed of recovery divided by theirs.
-It is the median of the rounds' ratios, and so can differ from the ratio of the rates in the table.
+With `session=True` and one slot, recovery commits the UPDATE together with the task's result. The other queues commit
+it by itself, so a crash can repeat it. Their "session" row runs the same function with a SQLAlchemy session, and their
+"async" rows send only the one statement, on the worker's own connection.
+
+The "batch program" is the manual's loop over `claim_batch` and `finish_batch`. It sends the UPDATEs of a batch with one
+`executemany`, and commits them with the results. The row after it is pgqueuer tuned for this work: its handlers run
+concurrently, on a pool of connections.
+
+The ratio is the speed of recovery divided by theirs: of the batch program for the tuned pgqueuer, and of `session=True`
+for the others. It is the median of the rounds' ratios, and so can differ from the ratio of the rates in the table.
 
 A proxy counts the round trips in a separate run. Those of a send are what it adds to a request that stores an order in
 a transaction. Connections are those that the worker has open after the backlog.
@@ -18,29 +24,49 @@ from dataclasses import replace
 from ..harness.databases import Database, Tables
 from ..harness.measure import Point, Sizes
 from ..peers import queues
+from ..peers.batches import BATCH_SIZE
 from ..peers.queues import Meter, Row, in_order, measure, with_ratios
 from ..torture.proxy import relaying
 
-ROWS = (
+SINGLE_ROWS = (
     Row("recovery", "recovery, session=True", queues.RECOVERY),
     Row("earlier", "recovery {earlier}, session=True", queues.EARLIER),
     Row("procrastinate", "procrastinate, session", queues.PROCRASTINATE, 1, {"uses_session": True}),
     Row("procrastinate", "procrastinate, async, autocommit", queues.PROCRASTINATE, 1, {"uses_session": False}),
     Row("pgqueuer", "pgqueuer, async, batches of 1", queues.PGQUEUER),
 )
+BATCH_SCALE = 20
+BATCH_ROWS = (
+    Row(
+        "batch", f"recovery, batch program, batches of {BATCH_SIZE}", queues.RECOVERY, BATCH_SCALE, {"in_batches": True}
+    ),
+    # Larger batches, a higher limit or a larger pool did not make pgqueuer measurably faster.
+    Row(
+        "pgqueuer",
+        "pgqueuer, batches of 100, limit of 200, pool of 16",
+        queues.PGQUEUER,
+        BATCH_SCALE,
+        {"batch": 100, "limit": 200, "pool_size": 16},
+    ),
+)
+ROWS = (*SINGLE_ROWS, *BATCH_ROWS)
 TIMED_SCALE = 0.5
 COUNTED_SCALE = 0.15
 REQUESTS_SCALE = 0.015
-"""The multiples of `--tasks` for the three runs of a row."""
+"""The multiples of `--tasks` for the three runs of a row. The row's own scale multiplies them."""
 
 
 def run(database: Database, sizes: Sizes) -> list[Point]:
     """Measure every row once."""
-    return with_ratios(in_order(ROWS, sizes, lambda row: _measure_row(row, database, sizes)), "tasks_per_second")
+    points = []
+    for rows in (SINGLE_ROWS, BATCH_ROWS):
+        points += with_ratios(in_order(rows, sizes, lambda row: _measure_row(row, database, sizes)), "tasks_per_second")
+    return points
 
 
 def _measure_row(row: Row, database: Database, sizes: Sizes) -> Iterator[Point]:
-    timed = replace(row, scale=TIMED_SCALE, options={**row.options, "counts_connections": not database.is_sqlite})
+    options = {**row.options, "counts_connections": not database.is_sqlite}
+    timed = replace(row, scale=row.scale * TIMED_SCALE, options=options)
     point = {name: value for part in measure([timed], "backlog", database, sizes) for name, value in part.items()}
     if point:
         yield point if database.is_sqlite else point | _round_trips(row, database, sizes)
@@ -48,13 +74,14 @@ def _measure_row(row: Row, database: Database, sizes: Sizes) -> Iterator[Point]:
 
 def _round_trips(row: Row, database: Database, sizes: Sizes) -> dict[str, float]:
     def count(action: str, scale: float) -> list[float]:
-        points = measure([replace(row, scale=scale)], action, database, sizes, _counting)
+        points = measure([replace(row, scale=row.scale * scale)], action, database, sizes, _counting)
         return [point["round_trips_per_task"] for point in points]
 
     figures = {}
     if backlog := count("backlog", COUNTED_SCALE):
         figures["round_trips_per_task"] = backlog[0]
-    if len(requests := count("web_requests", REQUESTS_SCALE)) == 2:
+    # How a worker claims its tasks makes no difference to a send.
+    if row in SINGLE_ROWS and len(requests := count("web_requests", REQUESTS_SCALE)) == 2:
         figures["round_trips_per_send"] = requests[1] - requests[0]
     return figures
 
