@@ -1,4 +1,4 @@
-"""Functions with `session=True` change their rows exactly once, through kills and cancels (clause 4.26)."""
+"""Functions with `session=True` change their rows and send exactly once, through kills and cancels (clause 4.26)."""
 
 import os
 import random
@@ -9,6 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Message, Queue
+from recovery.testing import sent
 from tests.plugins.commands import wait_for
 
 pytestmark = pytest.mark.slow
@@ -21,13 +22,15 @@ from sqlalchemy.orm import sessionmaker
 
 URL = os.environ["SHOP_URL"].replace("postgresql://", "postgresql+psycopg://")
 ADD = sa.text("UPDATE orders SET points = points + 1 WHERE id = :id")
-plain = recovery.App(session=sessionmaker(sa.create_engine(URL)))
-coroutines = recovery.App(session=async_sessionmaker(create_async_engine(URL.replace("sqlite:", "sqlite+aiosqlite:"))))
+plain = recovery.App(session=sessionmaker(sa.create_engine(URL)), principal="shop")
+async_engine = create_async_engine(URL.replace("sqlite:", "sqlite+aiosqlite:"))
+coroutines = recovery.App(session=async_sessionmaker(async_engine), principal="shop")
 
 @plain.task(session=True, backoff=0)
 def reward(session, order_id: int):
     while os.path.exists(f"hold-{order_id}"):
         time.sleep(0.01)  # Keep running until the test has cancelled this task.
+    plain.get_queue().send("receipts", {"order_id": order_id})
     session.execute(ADD, {"id": order_id})
     time.sleep(random.uniform(0, 0.02))
     return os.getpid()
@@ -36,6 +39,7 @@ def reward(session, order_id: int):
 async def reward_async(session, order_id: int):
     while os.path.exists(f"hold-{order_id}"):
         await asyncio.sleep(0.01)  # Keep running until the test has cancelled this task.
+    coroutines.get_queue().send("receipts", {"order_id": order_id})
     await session.execute(ADD, {"id": order_id})
     await asyncio.sleep(random.uniform(0, 0.02))
     return os.getpid()
@@ -57,9 +61,9 @@ def cancel_while_it_runs(queue, folder, number):
     return ack.task_id
 
 
-@pytest.mark.parametrize("app", ["plain", "coroutines"])
+@pytest.mark.parametrize(("app", "slots"), [("plain", 1), ("plain", 3), ("coroutines", 3)])
 @pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.release(part="soaks"))])
-def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, kills):
+def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, slots, kills):
     """The tasks come in portions, so that each kill meets a process at work."""
     (command.folder / "shop.py").write_text(SHOP)
     chance = random.Random(4)
@@ -68,7 +72,7 @@ def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, kills):
         with queue.engine.begin() as connection:
             connection.exec_driver_sql("CREATE TABLE orders (id integer PRIMARY KEY, points integer)")
             connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(tasks + 1)])
-        command.start("work", "--app", f"shop:{app}", "--slots", 3, "--lease-seconds", 5, SHOP_URL=command.url)
+        command.start("work", "--app", f"shop:{app}", "--slots", slots, "--lease-seconds", 5, SHOP_URL=command.url)
         ids, killed = [cancel_while_it_runs(queue, command.folder, 0)], set()
         for start in range(1, tasks, TASKS_PER_KILL):
             ids += [ack.task_id for ack in queue.send_all(map(order, range(start, start + TASKS_PER_KILL)))]
@@ -82,5 +86,7 @@ def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, kills):
         with queue.engine.connect() as connection:
             points = connection.exec_driver_sql("SELECT points FROM orders ORDER BY id").scalars().all()
         states = [queue.task(task_id).state for task_id in ids]
+        receipts = sorted(task.payload["order_id"] for task in sent(queue, "receipts"))
+    assert receipts == [order_id for order_id, state in enumerate(states) if state == "done"]
     assert points == [int(state == "done") for state in states]
     assert (len(killed), set(states)) == (kills, {"done", "cancelled"})
