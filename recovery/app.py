@@ -43,7 +43,7 @@ A = TypeVar("A", bound=Around)
 F = TypeVar("F", bound=Callable[..., Any])
 SLOTS_MAX: Final = 10_000
 """The maximum number of slots in one worker process, summed over all its queues."""
-_QUEUE_OPTIONS: Final = ("slots", "pause_after", "approval", "approval_valid_seconds")
+_QUEUE_OPTIONS: Final = ("slots", "pause_after", "pause_all", "approval", "approval_valid_seconds")
 _PER_FUNCTION_OPTIONS: Final = ("name", "aliases", "cron", "every")
 """The options that identify or schedule a single function, and so cannot be set in `App(defaults=...)`."""
 _OPTION_REMEDIES: Final = {
@@ -84,6 +84,7 @@ class Route:
     """The factory for the function's session. True means the App's factory, and False means no session."""
     missed: str = ONCE
     overlap: bool = False
+    pause_all: bool | None = None
     idle_options: tuple[str, ...] = ()
     """The options that probably do not take effect, about which the worker warns."""
 
@@ -108,6 +109,7 @@ class FunctionRoutes:
     routes: dict[str, Route] = field(default_factory=dict)
     approval: str | None = None
     approval_valid_seconds: Duration | None = None
+    pause_all: bool | None = None
 
 
 class TaskOptions(TypedDict, total=False):
@@ -275,6 +277,7 @@ class App:
         timeout_seconds: Duration | None = None,
         backoff: Backoff | Duration | None = None,
         pause_after: int | None = None,
+        pause_all: bool | None = None,
         approval: str | None = None,
         approval_valid_seconds: Duration | None = None,
     ) -> Callable[[F], F]:
@@ -287,6 +290,7 @@ class App:
         - `timeout_seconds`: how long an attempt may run before it is interrupted.
         - `backoff`: how long to wait after a failed attempt.
         - `pause_after`: the worker pauses the queue's retries after this many tasks fail in a row. 0 means never.
+        - `pause_all`: whether that pause also holds back new tasks.
         - `approval`: the person who must approve each task before it runs.
         - `approval_valid_seconds`: how long an approval remains valid.
         """
@@ -298,6 +302,7 @@ class App:
         def register(function: F) -> F:
             self._check_queue_unregistered(queue)
             route = Route((queue,), function, slots, timeout_seconds, retry_backoff, pause_after, validates=True)
+            route = replace(route, pause_all=pause_all)
             self.routes[queue] = replace(route, approval=approval, approval_valid_seconds=approval_valid_seconds)
             return function
 
@@ -441,6 +446,7 @@ class App:
         *,
         slots: int | None = None,
         pause_after: int | None = None,
+        pause_all: bool | None = None,
         approval: str | None = None,
         approval_valid_seconds: Duration | None = None,
     ) -> None:
@@ -454,6 +460,7 @@ class App:
         shared = self._function_routes(name)
         shared.slots = self.defaults.get("slots") if slots is None else slots
         shared.pause_after = self.defaults.get("pause_after") if pause_after is None else pause_after
+        shared.pause_all = self.defaults.get("pause_all") if pause_all is None else pause_all
         shared.approval = approval or shared.approval
         shared.approval_valid_seconds = approval_valid_seconds or shared.approval_valid_seconds
 

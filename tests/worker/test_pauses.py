@@ -323,6 +323,24 @@ def test_4_17_the_pause_of_a_program_holds_back_new_tasks(shop, start, tmp_path,
     assert sum(task.attempts for task in sent(shop)) == 5 + 1
 
 
+@only_sqlite
+@pytest.mark.parametrize("where", [None, "handler", "queue", "defaults"])
+def test_4_17_pause_all_holds_back_new_tasks(shop, start, caplog, where):
+    def bill(_payload=None):
+        raise PermissionError
+
+    app = App(defaults={"pause_all": True} if where == "defaults" else None)
+    if where == "handler":
+        app.handler("default", pause_all=True, backoff=600)(bill)
+    else:
+        app.task(bill, backoff=600)
+        app.queue("default", pause_all=where == "queue" or None)
+    shop.send_all([Message("default", {"recovery:function": "bill"})] * 8)
+    start(app).live(70)
+    assert sum(task.attempts for task in sent(shop)) == (8 if where is None else 5 + 1)
+    assert ("--pause-all" in caplog.text) == (where is None)
+
+
 @pytest.mark.slow
 @only_sqlite
 def test_4_17_unpause_reaches_a_worker_with_a_token(remote, queue):  # noqa: F811
