@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import enum
 import ssl
+import subprocess
+from pathlib import Path
 from unittest import mock
 
 import psycopg
@@ -80,7 +82,7 @@ def test_9_22_a_demand_for_tls_is_kept(url, make_app, driver, arguments):
             charge.send()
 
 
-def test_9_22_a_context_that_verifies_is_refused(url, make_app):
+def test_9_22_a_context_without_readable_certificates_is_refused(url, make_app):
     arguments = {"ssl": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}
     _, charge = make_app(url, "asyncpg", arguments)
     with pytest.raises(Misconfigured, match="sslrootcert"):
@@ -212,14 +214,54 @@ def test_9_22_the_search_path_of_the_last_request_is_not_taken_for_the_engines(u
     assert "from a do_connect listener" in caplog.text
 
 
-def test_9_22_a_complete_url_works_if_the_listener_needs_a_request(url, make_app, queue):
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_9_22_a_listener_may_need_a_request(url, make_app, queue, caplog, driver):
     def set_tenant(*_):
         raise LookupError
 
-    with pytest.raises(Unavailable, match="Give the queue a URL"):
-        make_app(url, "psycopg", listener=set_tenant)[1].send()
-    _, charge = make_app(url, "psycopg", listener=set_tenant, url=url.update_query_dict({"sslmode": "prefer"}))
-    assert queue.task(charge.send().task_id)
+    warn_once.cache_clear()
+    for options in ({}, {"url": url.update_query_dict({"sslmode": "prefer"})}):
+        assert queue.task(make_app(url, driver, listener=set_tenant, **options)[1].send().task_id)
+    assert caplog.text.count("raised LookupError, so the queue has connected without it") == 1
+
+
+@pytest.mark.parametrize("demanded", ["by the engine", "earlier", "before the error"])
+def test_9_22_a_listener_that_raises_never_lowers_a_demand_for_tls(url, make_app, demanded):
+    calls = []
+
+    def set_tenant(_dialect, _record, _positional, arguments):
+        calls.append(True)
+        is_earlier = demanded == "earlier" and len(calls) == 1
+        if is_earlier or demanded == "before the error":
+            arguments["sslmode"] = "require"
+        if not is_earlier:
+            raise LookupError
+
+    _, charge = make_app(url, "psycopg", {"sslmode": "require"} if demanded == "by the engine" else {}, set_tenant)
+    for _ in range(2):
+        with pytest.raises(Unavailable):
+            charge.send()
+    assert len(calls) > 1
+
+
+@pytest.mark.parametrize(("checks_name", "mode"), [(True, "verify-full"), (False, "verify-ca")])
+def test_9_22_a_context_gives_its_certificates(url, make_app, tmp_path, checks_name, mode):
+    make = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out crt -subj /CN=x"
+    subprocess.run(make.split(), cwd=tmp_path, check=True, capture_output=True)
+    context = ssl.create_default_context(cafile=tmp_path / "crt")
+    context.check_hostname = checks_name
+    given = []
+
+    def connect(*_, sslmode, sslrootcert, **__):
+        given.append((sslmode, Path(sslrootcert).read_bytes()))
+        raise psycopg.OperationalError
+
+    with mock.patch("psycopg.connect", connect), pytest.raises(Unavailable):
+        make_app(url, "asyncpg", {"ssl": context})[1].send()
+    assert given[0] == (mode, (tmp_path / "crt").read_bytes())
+    context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+    with pytest.raises(Misconfigured, match="revocation lists"):
+        make_app(url, "asyncpg", {"ssl": context})[1].send()
 
 
 def test_9_22_the_sessions_of_a_function_count_like_those_of_the_app(url):

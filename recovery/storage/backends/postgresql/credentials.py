@@ -10,9 +10,10 @@ import math
 import os
 import re
 import ssl
+import tempfile
 import weakref
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context, copy_context
 from copy import copy
 from typing import Any, Final, NoReturn
@@ -43,8 +44,8 @@ REMEDY: Final = (
     'App(url="postgresql://user@host/name?sslmode=verify-full&sslrootcert=/path/ca.pem").'
 )
 UNREADABLE_CONTEXT: Final = (
-    "Your engine verifies the server with an SSLContext, which the queue's own connections cannot use. They need an "
-    f"sslmode and an sslrootcert. {REMEDY}"
+    "Your engine verifies the server with an SSLContext whose certificates or revocation lists cannot be read, so the "
+    f"queue's own connections need an sslmode and an sslrootcert. {REMEDY}"
 )
 ASYNC_PASSWORD: Final = (
     "The queue's own connections are made outside your event loop, so they cannot await your engine's password "
@@ -62,6 +63,10 @@ LISTENER_FAILED: Final = (
     "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Call again. The queue "
     f"calls it in its own threads, outside any request. If it needs a request, avoid it: {REMEDY}"
 )
+WITHOUT_LISTENER: Final = (
+    "Your engine's do_connect listener or password function raised {error}, so the queue has connected without it. The "
+    "queue calls it in its own threads, outside any request."
+)
 OTHER_USER: Final = (
     "Your engine's do_connect listener changes the URL's user. The queue's own connections serve all requests, so if "
     "that user depends on the request, give the App a URL with a user of its own. Otherwise, leave it out of the URL."
@@ -70,6 +75,10 @@ OWN_CODE: Final = (
     "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
     f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
 )
+TLS_MODES: Final = ("require", "verify-ca", "verify-full")
+"""The values of `sslmode` that demand TLS, from the weakest to the strictest."""
+_demands: Final[weakref.WeakKeyDictionary[sa.Dialect, dict[str, Any]]] = weakref.WeakKeyDictionary()
+"""For each engine, the connection arguments of the strictest demand for TLS that its listeners have made."""
 
 
 def url_with_arguments(engine: sa.Engine) -> sa.URL:
@@ -95,8 +104,8 @@ def _options_in_url(engine: sa.Engine) -> dict[str, str]:
 def needs_code(engine: sa.Engine) -> bool:
     """Return whether an engine's URL is not enough to connect, for example because a function supplies the password."""
     arguments = sqlalchemy_internals.connect_arguments(engine) or {}
-    # These server settings cannot go into a URL either, because a pooler may reject them.
-    if "options" in _server_options(arguments.get("server_settings") or {}):
+    # A context's certificates cannot go into a URL, and a pooler may reject these server settings in one.
+    if _verifies(arguments.get("ssl")) or "options" in _server_options(arguments.get("server_settings") or {}):
         return True
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
@@ -110,7 +119,7 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
     host = options.get("host", engine.url.host)
     port = options.get("port", engine.url.port)
     is_same_server = host == url.query.get("host", url.host) and str(port or 5432) == str(url.port or 5432)
-    if is_same_server and options.get("sslmode") in ("require", "verify-ca", "verify-full"):
+    if is_same_server and options.get("sslmode") in TLS_MODES:
         raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
     # If application code creates the engine's connections, its TLS requirements are unknown, so only warn.
     has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
@@ -131,26 +140,35 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     in_url = _options_in_url(engine)
     # Keep no strong reference to the application's engine.
     dialect_of = weakref.ref(engine.dialect)
+    own_dialect = own.dialect
 
     @sa.event.listens_for(own, "do_connect")
-    def add_arguments(own_dialect: sa.Dialect, record: object, positional: Any, own_arguments: dict[str, Any]) -> Any:
+    def add_arguments(_own_dialect: sa.Dialect, record: object, positional: Any, own_arguments: dict[str, Any]) -> Any:
         if (dialect := dialect_of()) is None:
             raise Misconfigured("The engine for which this queue was opened no longer exists. Open a new queue.")
         if arguments is None:
             warn_once(OWN_CODE)
             return None
+        current = _marked_copy(arguments)
         try:
             # Without a `context`, the application's code runs in the connecting thread's context.
             variables = copy_context() if context is None else context.copy()
-            current = variables.run(_current_arguments, dialect, record, _marked_copy(arguments))
-        except Exception as error:  # A worker must survive an outage of the service that issues passwords.
-            if "sslmode" in kept:
-                with suppress(own_dialect.loaded_dbapi.OperationalError):  # The URL may lack the password.
-                    return own_dialect.connect(*positional, **own_arguments)
+            current = variables.run(_current_arguments, dialect, record, current)
+        except Exception as error:  # The listener may need a request, or the service that issues passwords is down.
+            with suppress(own_dialect.loaded_dbapi.OperationalError):  # For example, the URL lacks the password.
+                if own.url.database or "sslmode" in kept:  # Otherwise, the listener chooses the database.
+                    fallback = {name: value for name, value in _marked_copy(arguments).items() if not callable(value)}
+                    fallback |= _tls_arguments(dialect, current)
+                    connection = apply(dialect, fallback, positional, own_arguments)
+                    connection = connection or own_dialect.connect(*positional, **own_arguments)
+                    warn_once(WITHOUT_LISTENER.format(error=type(error).__name__))
+                    return connection
             raise Unavailable(LISTENER_FAILED.format(error=type(error).__name__)) from error
-        tls = current.get("ssl")
-        if isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE and not has_own_tls:
-            raise Misconfigured(UNREADABLE_CONTEXT)
+        _tls_arguments(dialect, current)
+        return apply(dialect, current, positional, own_arguments)
+
+    def apply(dialect: sa.Dialect, current: dict[str, Any], positional: Any, own_arguments: dict[str, Any]) -> Any:
+        """Add the engine's current arguments to the queue's. Return a connection, if SQLAlchemy cannot make it."""
         options, dropped = _for_libpq(dialect, current)
         if sqlalchemy_internals.connect_listeners(dialect):
             dropped += _remove_location_options(
@@ -158,12 +176,50 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             )
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
-        for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
+        # A listener on all engines may have added `ssl`.
+        for removed in ((arguments or {}).keys() - current.keys()) | {"ssl"}:
             own_arguments.pop(removed, None)
         own_arguments.update({name: value for name, value in options.items() if name not in kept})
-        if "server_settings" in current and "options" in own_arguments and not has_own_url:
-            return _connect_with_optional_settings(own_dialect, positional, own_arguments)
-        return None
+        with ExitStack() as stack:
+            if needs_file := _verifies(current.get("ssl")) and not has_own_tls:
+                own_arguments["sslrootcert"] = stack.enter_context(_certificates_of(current["ssl"]))
+            if "server_settings" in current and "options" in own_arguments and not has_own_url:
+                return _connect_with_optional_settings(own_dialect, positional, own_arguments)
+            return own_dialect.connect(*positional, **own_arguments) if needs_file else None
+
+
+def _tls_arguments(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Record what connection arguments demand of TLS. Return the arguments of the strictest demand so far."""
+
+    def strictness(demand: Mapping[str, Any]) -> int:
+        mode = _for_libpq(dialect, demand)[0].get("sslmode")
+        return TLS_MODES.index(mode) if mode in TLS_MODES else -1
+
+    in_dsn = _dsn_options(arguments.get("dsn") or "")
+    demand = {name: value for name, value in {**in_dsn, **arguments}.items() if name.startswith("ssl")}
+    if strictness(demand) >= max(0, strictness(_demands.get(dialect, {}))):
+        _demands[dialect] = demand
+    return _demands.get(dialect, {})
+
+
+def _verifies(tls: object) -> bool:
+    return isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE
+
+
+@contextmanager
+def _certificates_of(context: ssl.SSLContext) -> Iterator[str]:
+    """Write the certificates that a context trusts to a temporary file, and yield its name. Raises Misconfigured."""
+    with ExitStack() as stack:
+        try:
+            text = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
+            file = stack.enter_context(tempfile.NamedTemporaryFile(suffix=".pem", buffering=0))
+            file.write(text.encode())
+        except (NotImplementedError, OSError) as error:  # The package truststore cannot list its certificates.
+            raise Misconfigured(UNREADABLE_CONTEXT) from error
+        # A context that was given a folder has loaded none of its certificates yet.
+        if not text or context.verify_flags & ssl.VERIFY_CRL_CHECK_LEAF:
+            raise Misconfigured(UNREADABLE_CONTEXT)
+        yield file.name
 
 
 class _Unchanged(str):
@@ -319,7 +375,7 @@ def _dsn_options(dsn: str) -> dict[str, str]:
 def _tls_options(value: Any) -> dict[str, str]:
     """Translate asyncpg's `ssl` argument to libpq options."""
     if isinstance(value, ssl.SSLContext):
-        options = {"sslmode": "require" if value.verify_mode == ssl.CERT_NONE else "verify-full"}
+        options = {"sslmode": TLS_MODES[_verifies(value) + value.check_hostname]}
         if value.minimum_version == ssl.TLSVersion.TLSv1_3:
             options["ssl_min_protocol_version"] = "TLSv1.3"
         return options
