@@ -1,5 +1,6 @@
 """An operator finds the cause of failures, of a backlog and of a hanging task (8.2, 8.14, 8.18 to 8.20)."""
 
+import json
 import re
 import shlex
 import time
@@ -657,6 +658,17 @@ def test_8_21_secrets_are_masked_for_people(database_url, run):
             assert not re.search(r"hunter2|\b47110815\b", text)
         assert "max_tokens&#34;: 99" in texts[-2]
         assert "hunter2" in run("recovery list --json")
+
+
+def test_8_21_an_approver_sees_only_numbers_and_short_texts_under_a_token(open_queue):
+    shown = {"token": "USDC", "tokenId": 7, "tokens": ["DAI", {"amount": 1.5}]}
+    secret = {"api_token": "sk-123", "token_secret": 1234, "pin_token": {"password": 1234}, "by_token": {"k" * 20: 1}}
+    queue = open_queue(principal="me")
+    queue.send("default", shown | secret)
+    Worker(queue, print, approval="boss").run(once=True)
+    text = queue.questions("boss")[0].payload["question"]
+    hidden = dict.fromkeys(secret, "***") | {"pin_token": {"password": "***"}}
+    assert json.loads(text[text.index("{") : text.rindex("}") + 1]) == shown | hidden
 
 
 def test_8_21_the_last_word_of_a_name_counts_in_any_style(queue, run):

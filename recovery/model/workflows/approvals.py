@@ -11,7 +11,7 @@ from typing import Final
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.display import escape_multiline, quoted_text
 from recovery.model.messages import Approval, Task
-from recovery.model.secrets import masked
+from recovery.model.secrets import masked_for_approval
 from recovery.model.validation import TIME_MAX, checked_seconds, is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 
@@ -71,7 +71,7 @@ def is_approval(question: Task) -> bool:
 
 def question_text(task: Task, remarks: Sequence[str]) -> str:
     """Build the question that the approver sees. Raises InvalidEnvelope if the payload is too long to show in full."""
-    payload = json.dumps(masked(task.payload), indent=2, ensure_ascii=False)
+    payload = json.dumps(masked_for_approval(task.payload), indent=2, ensure_ascii=False)
     if len(payload) <= PAYLOAD_CHARACTERS_MAX:
         payload = escape_multiline(payload)  # The escapes are unambiguous, because JSON doubles literal backslashes.
     if len(payload) > PAYLOAD_CHARACTERS_MAX:
