@@ -95,8 +95,7 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
         reap_orphans(program.pid)
         time.sleep(POLL_SECONDS)
     if why is None:
-        output.join(FILTER_SECONDS)
-        if output.is_alive():
+        if not wait_for_output(output, folder, program.pid):
             with suppress(OSError), (folder / "errors").open("a") as errors:
                 errors.write(OUTPUT_CUT)
     elif run.get("cancel_seconds"):
@@ -107,6 +106,34 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     log.join(POLITE_SECONDS)
     output.join(OUTPUT_SECONDS)
     return program.wait(), why or run.get("output_error")
+
+
+def wait_for_output(copying: threading.Thread, folder: Path, group: int) -> bool:
+    """After the program has exited, wait until its output is complete. Return False if that is not certain."""
+    copying.join(POLL_SECONDS)
+    if not copying.is_alive():
+        return True
+    remaining = living(str(folder), group, with_children=True)
+    # Once there is a result, only a filter may add to it. Without `/proc`, filters cannot be told from other processes.
+    if (folder / "output").stat().st_size and Path("/proc/self/stat").exists():
+        others = [process_id for process_id in remaining if not is_filter(process_id)]
+        if remaining and others == remaining:
+            return False
+        for process_id in others:
+            with suppress(OSError):
+                os.kill(process_id, signal.SIGTERM)
+    copying.join(FILTER_SECONDS)
+    return not copying.is_alive()
+
+
+def is_filter(process_id: int) -> bool:
+    """Return whether a leftover process reads from a pipe, or was started by one that does."""
+    with suppress(OSError):
+        while process_id not in (os.getpid(), 0):
+            if Path(f"/proc/{process_id}/fd/0").is_fifo():
+                return True
+            process_id = int(Path(f"/proc/{process_id}/stat").read_bytes().rpartition(b")")[2].split()[1])
+    return False
 
 
 def reap_orphans(program_id: int) -> None:
