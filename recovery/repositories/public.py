@@ -78,11 +78,22 @@ class _CheckedUnits(Units):
         tables = self.settings.tables
         location = (tables.prefix, connection.schema_for_object(tables.version) or self.runner.caller.search_path)
         checked = _checked_locations.setdefault(connection.dialect, set())
+        if location not in checked and _is_unreadable(connection, tables.version):
+            checked.add(location)
         # If the tables are missing, the operation itself fails, and the runner reports the cause.
         if location not in checked and stored_revision(connection, tables) is not None:
             check_schema(connection, tables)
             checked.add(location)
         return super()._unit(connection)
+
+
+def _is_unreadable(connection: sa.Connection, table: sa.Table) -> bool:
+    """Return whether a table exists, but the connection's role may not read it."""
+    if connection.dialect.name != "postgresql":
+        return False
+    parts = filter(None, (connection.schema_for_object(table), table.name))
+    name = ".".join(map(connection.dialect.identifier_preparer.quote_identifier, parts))
+    return connection.scalar(sa.select(sa.func.has_table_privilege(sa.func.to_regclass(name), "SELECT"))) is False
 
 
 def _write_one(call: _Call[T, R]) -> R:
