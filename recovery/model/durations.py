@@ -22,6 +22,7 @@ UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for na
 """The length in seconds of each time unit, keyed by its lower-case spellings."""
 NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]{1,20})?"
 _SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
+_OBVIOUS_SECONDS: Final = re.compile(rf"(?i)(?:[0-9 ](?:{_UNITS[60].replace(' ', '|')}) ?{NUMBER}|[a-z] ?0+)$")
 CHARACTERS_MAX: Final = 200
 """The length beyond which a text is not a duration. Parsing megabytes would take minutes."""
 AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. Add one, as in 1h30m."
@@ -58,9 +59,14 @@ def parse_span(text: str) -> float | None:
 def exact_span(text: str) -> Fraction | None:
     """Parse a duration such as `1h30m` into seconds, as a Fraction to avoid rounding. Return None for other text.
 
-    The unit `M` is rejected, because it could mean either minutes or months.
+    The unit `M` is rejected, because it could mean either minutes or months. A last number needs no unit if it is
+    zero or follows the minutes, as in `2h00` and `1m30`.
     """
-    parts = _SPAN_PART.findall(text := text.strip()) if len(text) <= CHARACTERS_MAX else []
+    if len(text) > CHARACTERS_MAX:
+        return None
+    text = text.strip()
+    text += "s" if _OBVIOUS_SECONDS.search(text) else ""
+    parts = _SPAN_PART.findall(text)
     if (
         not parts
         or _SPAN_PART.sub("", text)

@@ -224,5 +224,5 @@ def test_a_program_gets_sigterm_only_once(command, program):
 
 @on_sqlite
 @pytest.mark.release(part="agents")
-def test_a_program_is_not_run_outside_the_worktree_that_was_asked_for(command, program):
+def test_a_worktree_for_a_program_gets_a_warning(command, program):
     assert "--worktree is for --agent" in command.run(*program("true", "--once", "--worktree", ".")).err
