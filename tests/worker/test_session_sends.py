@@ -197,7 +197,7 @@ def test_4_33_a_send_without_await_joins(shop, database_url, caplog):
 
     run(shop, confirm.message())
     assert mails(shop.queue) == ["cy"]
-    assert "(4 sent messages discarded)" in caplog.text
+    assert "(discarded 4 sent messages; own_transaction=True keeps one)" in caplog.text
 
 
 @pytest.mark.parametrize("opens_queue", [False, True])
