@@ -1,0 +1,39 @@
+"""Programs that were right on a release still are.
+
+Each folder of `earlier_programs` is named after a release's commit. Its programs use only the public API, and must pass
+both on that release and on today's code. A name that ends in `_postgresql` needs that database.
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.plugins.commands import ROOT
+
+PROGRAMS = sorted(Path(__file__).with_name("earlier_programs").glob("*/*.py"))
+
+
+def case(program):
+    backend = "postgresql" if program.stem.endswith("_postgresql") else "sqlite"
+    return pytest.param(program, backend, id=f"{program.parent.name}/{program.stem}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("program", "backend"), [case(program) for program in PROGRAMS], indirect=["backend"])
+@pytest.mark.parametrize("code", ["then", "today"])
+def test_a_program_of_an_earlier_release(program, code, empty_url, tmp_path):
+    library = ROOT
+    if code == "then":
+        library = tmp_path / "release"
+        library.mkdir()
+        archive = subprocess.check_output(["git", "archive", program.parent.name, "recovery", "migrations"], cwd=ROOT)
+        subprocess.run(["tar", "x"], input=archive, cwd=library, check=True)
+    url = empty_url.replace("postgresql:", "postgresql+psycopg:")
+    variables = {"PYTHONPATH": str(library), "RECOVERY_URL": url, "XDG_DATA_HOME": str(tmp_path / "data")}
+    ran = subprocess.run(
+        [sys.executable, program], cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True, check=False
+    )
+    assert ran.returncode == 0, ran.stderr
