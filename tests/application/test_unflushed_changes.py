@@ -2,12 +2,31 @@
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from recovery import InboxRepository, Message
-from recovery.storage.log import warn_once
 from tests.plugins.databases import only_postgresql
-from tests.worker.shop import Base, Point
+
+pytestmark = only_postgresql
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "accounts"
+    region: Mapped[str] = mapped_column(primary_key=True)
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str]
+
+
+class Loan(Account):
+    __tablename__ = "loans"
+    __table_args__ = (sa.ForeignKeyConstraint(["region", "id"], ["accounts.region", "accounts.id"]),)
+    region: Mapped[str] = mapped_column(primary_key=True)
+    id: Mapped[int] = mapped_column(primary_key=True)
+    debt: Mapped[int]
 
 
 @pytest.fixture
@@ -17,57 +36,34 @@ def shop(open_queue):
 
 @pytest.fixture
 def session(engine):
-    warn_once.cache_clear()
     Base.metadata.create_all(engine)
-    with Session(engine) as session:
-        session.add(Point(id=1, order_id=7))
+    with Session(engine, autoflush=False) as session:
+        session.add_all(Loan(region="eu", id=number, name="ada", debt=0) for number in (1, 2, 3))
         session.commit()
         yield session
 
 
+def unlocked_loans(engine):
+    with engine.connect() as other:
+        return other.exec_driver_sql("SELECT id FROM loans ORDER BY id FOR UPDATE SKIP LOCKED").scalars().all()
+
+
 @pytest.mark.parametrize("key", [None, "7"])
-@pytest.mark.parametrize("change", ["update", "delete"])
-def test_9_4_a_keyed_send_flushes_changes_to_existing_rows(shop, session, backend, caplog, key, change):
-    point = session.get_one(Point, 1)
-    if change == "update":
-        point.order_id = 8
-        shop.on(session).send("default", {}, key=key)
-    else:
-        session.delete(point)
-        InboxRepository(session, shop.settings).send_all([Message("default", {}, key=key)])
-    assert (not session.dirty and not session.deleted) == (backend == "postgresql" and key is not None)
-    assert not caplog.text
+def test_9_4_a_keyed_send_locks_changed_rows_without_a_flush(shop, session, engine, key):
+    first, second, third = session.scalars(sa.select(Loan).order_by(Loan.id))
+    session.add(Account())  # Like the next change, this is incomplete, so a flush would fail.
+    first.debt = None
+    third.debt = 0  # This is no change.
+    shop.on(session).send("default", {}, key=key)
+    assert unlocked_loans(engine) == ([2, 3] if key else [1, 2, 3])
+    session.delete(second)
+    InboxRepository(session, shop.settings).send_all([Message("default", {}, key=key)])
+    assert unlocked_loans(engine) == ([3] if key else [1, 2, 3])
+    assert (session.is_modified(first), len(session.new), len(session.deleted)) == (True, 1, 1)
 
 
-@only_postgresql
-@pytest.mark.parametrize("obstacle", ["new object", "no autoflush", "before_flush", "after_flush"])
-def test_9_4_a_keyed_send_warns_if_it_must_not_flush(shop, session, caplog, obstacle):
-    def send(*_):
-        for _ in range(2):
-            shop.on(session).send("default", {}, key="7")
-        assert session.dirty
-
-    session.get_one(Point, 1).order_id = 8
-    session.autoflush = obstacle != "no autoflush"
-    if obstacle == "new object":
-        session.add(Point())  # It is incomplete, so a flush would fail.
-    if obstacle.endswith("_flush"):
-        sa.event.listen(session, obstacle, send)
-        session.flush()
-    else:
-        send()
-    assert caplog.text.count("session.flush()") == (obstacle != "after_flush")  # By then, the row is locked.
-
-
-@only_postgresql
-def test_9_4_a_keyed_send_leaves_new_objects_alone(shop, session, caplog):
-    session.add(Point())
-    shop.on(session).send("default", {}, key="7")
-    assert (len(session.new), caplog.text) == (1, "")
-
-
-@only_postgresql
-def test_9_4_an_error_of_the_flush_stays_the_applications(shop, session):
-    session.get_one(Point, 1).order_id = None
-    with pytest.raises(sa.exc.IntegrityError):
-        shop.on(session).send("default", {}, key="7")
+def test_9_4_a_row_that_cannot_be_locked_does_not_stop_the_send(shop, session):
+    session.get_one(Account, ("eu", 1)).name = "bob"
+    session.execute(sa.text("ALTER TABLE accounts RENAME TO stored"))
+    session.execute(sa.text("CREATE VIEW accounts AS SELECT DISTINCT * FROM stored"))
+    assert shop.on(session).task(shop.on(session).send("default", {}, key="7").task_id)

@@ -20,7 +20,6 @@ from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.pg_server import connect
 from tests.upgrade.samples import run_script
-from tests.worker.shop import Point
 
 SECTION = (ROOT / "docs/internals/architecture.md").read_text().partition("## Private parts")[2].partition("\n## ")[0]
 OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated"}
@@ -148,20 +147,6 @@ def test_end_of_a_transaction(engine, open_queue, end):
         connection.exec_driver_sql("CREATE TABLE orders (id)")
         getattr(connection, end)()
         assert open_queue(busy_seconds=0.1).claim("w") is None
-
-
-def test_flush_state():
-    engine = sa.create_engine("sqlite://")
-    Point.metadata.create_all(engine)
-    states = []
-    with Session(engine) as session:
-        for event in ("before_flush", "after_flush"):
-            sa.event.listen(session, event, lambda *_: states.append(internals.flush_state(session)))
-        with session.begin_nested():
-            session.add(Point(order_id=7))
-            states.append(internals.flush_state(session))
-    engine.dispose()
-    assert states == [(False, False), (True, False), (True, True)]
 
 
 @only_postgresql
