@@ -53,7 +53,9 @@ def main() -> None:
                 claims = TaskRepository(connection).claim_batch(f"batches-{os.getpid()}", BATCH_SIZE, ["orders"])
                 if claims:
                     run(connection, claims)
-                    continue
+            if claims:
+                time.sleep(0.005 if engine.name == "sqlite" else 0)  # Let other writers have a turn.
+                continue
             if "--forever" not in sys.argv:
                 break
         time.sleep(0.5)  # The transaction has ended, so this holds no lock.

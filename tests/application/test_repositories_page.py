@@ -191,8 +191,10 @@ def test_a_stop_commits_the_current_batch_and_claims_no_other(shop, stop):
 def test_the_idle_batch_program_holds_no_connection_and_finds_new_tasks(shop):
     sys.argv.append("--forever")
 
-    def sleep(_):
+    def sleep(seconds):
         assert shop.program_engine.pool.checkedout() == 0
+        if seconds < 0.5:  # This is the pause between two batches.
+            return
         if shop.queue.tasks():
             signal.raise_signal(signal.SIGTERM)
         else:
