@@ -4,6 +4,7 @@ import threading
 import time
 from contextlib import contextmanager
 
+import psycopg
 import pytest
 import sqlalchemy as sa
 
@@ -11,6 +12,7 @@ from recovery.repositories import ClaimRepository
 from recovery.testing import sent
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
+from tests.plugins.databases import only_postgresql
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
 
@@ -69,6 +71,15 @@ def test_4_26_a_session_whose_commits_are_not_durable_claims_nothing(shop, backe
 
     shop.engine.dispose()
     assert work(shop) == (["done"] * COUNT, [])
+
+
+@only_postgresql
+def test_9_17_nothing_is_prepared_on_a_connection_with_client_cursors(shop):
+    shop.engine.dispose()
+    sa.event.listen(shop.engine, "connect", lambda driver, _: setattr(driver, "cursor_factory", psycopg.ClientCursor))
+    counts = []
+    work(shop, lambda session: counts.append(session.scalar(sa.text("SELECT count(*) FROM pg_prepared_statements"))))
+    assert counts == [0]
 
 
 def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):

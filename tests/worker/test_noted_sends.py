@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import sessionmaker
 
-from recovery import Ack, App, AsyncQueue, Fenced, Misconfigured, PayloadCollision, TaskRepository
+from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, TaskRepository
 from recovery.testing import run_claimable, sent
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.shop import Point, plain
@@ -74,6 +74,7 @@ def test_4_33_an_id_that_is_taken_later_fails_the_attempt_only_if_that_matters(s
     @shop.task()
     def confirm(session):
         ack = mail.send("ada")
+        assert repr(ack).startswith("Ack(")
         shop.queue.send(mail.message(other))
         if not (looks and ack.duplicate):
             session.add(Point(order_id=7))
@@ -124,6 +125,84 @@ def test_4_33_a_savepoint_drops_only_its_own_messages(shop, failure, is_written)
 
     assert run(shop, confirm.message())[0].result is False
     assert mails(shop.queue) == ["after", "before", "released"]
+
+
+@pytest.mark.parametrize("is_raw", [False, True])
+def test_4_33_a_savepoint_of_the_connection_counts_too(shop, is_raw):
+    mail = mail_of(shop.app)
+
+    @shop.task()
+    def confirm(session):
+        connection = session.connection()
+        mail.send("before")
+        savepoint = connection.exec_driver_sql("savepoint mine") if is_raw else connection.begin_nested()
+        mail.using(message_id="again").on(connection).send("written")
+        mail.send("noted")
+        _ = connection.exec_driver_sql("rollback to mine") if is_raw else savepoint.rollback()
+        return mail.using(message_id="again").send("after").duplicate
+
+    assert run(shop, confirm.message())[0].result is False
+    assert mails(shop.queue) == ["after", "before"]
+
+
+@coroutines
+def test_4_33_a_send_beside_the_first_statement_of_a_savepoint_is_inside_it(shop):
+    mail = mail_of(shop.app)
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        savepoint = await session.begin_nested()
+        await asyncio.gather(mail.on(session).send("ada"), mail.send_async("bob"))
+        await savepoint.rollback()
+
+    assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", [])
+
+
+def test_4_33_a_close_that_drops_the_messages_of_a_savepoint_fails_the_task(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task()
+    def confirm(session):
+        session.begin_nested()
+        session.connection()
+        mail.send("ada")
+        session.close()
+
+    assert "Remove close()" in run(shop, confirm.message())[0].reason
+
+
+@only_sqlite
+@plain
+def test_4_33_a_send_after_a_read_takes_the_lock_if_the_read_has_begun_the_transaction(shop, open_queue):
+    mail = mail_of(shop.app)
+    shop.engine.dispose()
+    sa.event.listen(shop.engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
+    sa.event.listen(shop.engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    web = open_queue(principal="web", busy_seconds=0.1)
+
+    @shop.task()
+    def confirm(session):
+        session.get(Point, 1)
+        mail.send("ada")
+        with suppress(Busy):
+            contextvars.Context().run(web.send, "other", {})
+
+    assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", ["ada"])
+
+
+def test_4_33_a_wait_stores_the_rest_of_its_batch_and_keeps_the_order_of_keys(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task()
+    def confirm(session):
+        mail.using(key="7").send("same key")
+        mail.send("unrelated")
+        acks = shop.app.get_queue().send_all([mail.message("awaited"), mail.using(key="7").message("same batch")])
+        mail.using(key="7").send("later")
+        shop.app.get_queue().wait(acks[0].task_id, 0)
+
+    run(shop, confirm.message())
+    assert [task.payload["to"] for task in sent(shop.queue, "mail")] == ["same key", "awaited", "same batch"]
 
 
 def test_4_33_a_rollback_drops_messages_but_a_close_does_not(shop):
