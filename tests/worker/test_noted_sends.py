@@ -190,6 +190,24 @@ def test_4_33_a_send_after_a_read_takes_the_lock_if_the_read_has_begun_the_trans
     assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", ["ada"])
 
 
+@only_sqlite
+@coroutines
+def test_4_33_so_does_an_awaited_send(shop, open_queue):
+    mail = mail_of(shop.app)
+    sa.event.listen(shop.used_engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
+    sa.event.listen(shop.used_engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    web = open_queue(principal="web", busy_seconds=0.1)
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        await session.get(Point, 1)
+        await asyncio.gather(mail.send_async("ada"), mail.send_async("bob"))
+        with suppress(Busy):
+            contextvars.Context().run(web.send, "other", {})
+
+    assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", ["ada", "bob"])
+
+
 def test_4_33_a_wait_stores_the_rest_of_its_batch_and_keeps_the_order_of_keys(shop):
     mail = mail_of(shop.app)
 
