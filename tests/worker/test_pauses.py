@@ -341,6 +341,17 @@ def test_4_17_pause_all_holds_back_new_tasks(shop, start, caplog, where):
     assert ("--pause-all" in caplog.text) == (where is None)
 
 
+@only_sqlite
+def test_4_17_pause_all_also_begins_if_only_retries_are_waiting(shop, start):
+    billing = Billing(shop)
+    billing.app.queue("default", pause_all=True)
+    billing.send(20, is_bad=True)
+    for claim in shop.claim_batch("earlier worker", 20):
+        shop.fail(claim, "refused", delay=0)
+    start(billing.app).live(30)
+    assert sum(task.attempts for task in sent(shop)) == 20 + 5
+
+
 @pytest.mark.slow
 @only_sqlite
 def test_4_17_unpause_reaches_a_worker_with_a_token(remote, queue):  # noqa: F811
