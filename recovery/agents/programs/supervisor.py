@@ -22,9 +22,12 @@ import fcntl
 import json
 import os
 import runpy
+import select
 import signal
+import stat
 import subprocess
 import sys
+import termios
 import threading
 import time
 from contextlib import suppress
@@ -39,6 +42,8 @@ FILTER_SECONDS = 3.0
 OUTPUT_CUT = "recovery: A leftover process still had the output open, and was stopped. The output may be incomplete.\n"
 OUTPUT_SECONDS = 10.0
 """How long to wait for the end of standard output, which an unrelated process may be keeping open."""
+COPYING = threading.Lock()
+"""Held while some output is neither in the pipe nor in its file."""
 LOG_BYTES = 1024 * 1024
 """How many bytes of standard error to keep when the file is truncated. The file can grow to twice this size."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -90,12 +95,13 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     log.start()
     output = threading.Thread(target=copy_output, args=[program.stdout, folder, run], daemon=True)
     output.start()
-    why = None
+    why = size = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
         reap_orphans(program.pid)
         time.sleep(POLL_SECONDS)
     if why is None:
-        if not wait_for_output(output, folder, program.pid):
+        size = wait_for_output(output, program, folder)
+        if output.is_alive():
             with suppress(OSError), (folder / "errors").open("a") as errors:
                 errors.write(OUTPUT_CUT)
     elif run.get("cancel_seconds"):
@@ -105,35 +111,44 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     end_all(str(folder), program.pid, with_children=True)
     log.join(POLITE_SECONDS)
     output.join(OUTPUT_SECONDS)
+    if size is not None and "output_error" not in run:
+        os.truncate(folder / "output", size)
     return program.wait(), why or run.get("output_error")
 
 
-def wait_for_output(copying: threading.Thread, folder: Path, group: int) -> bool:
-    """After the program has exited, wait until its output is complete. Return False if that is not certain."""
+def wait_for_output(copying: threading.Thread, program: subprocess.Popen[bytes], folder: Path) -> int | None:
+    """After the program has exited, wait for any filter of its output.
+
+    Return the size of its result if what follows may come from a background process. Otherwise, return None.
+    """
+    if program.stdout is None:
+        return None
+    with COPYING:
+        unread = fcntl.ioctl(program.stdout, termios.FIONREAD, bytes(4))
+        size = (folder / "output").stat().st_size + int.from_bytes(unread, sys.byteorder)
     copying.join(POLL_SECONDS)
     if not copying.is_alive():
-        return True
-    remaining = living(str(folder), group, with_children=True)
-    # Once there is a result, only a filter may add to it. Without `/proc`, filters cannot be told from other processes.
-    if (folder / "output").stat().st_size and Path("/proc/self/stat").exists():
-        others = [process_id for process_id in remaining if not is_filter(process_id)]
-        if remaining and others == remaining:
-            return False
-        for process_id in others:
-            with suppress(OSError):
-                os.kill(process_id, signal.SIGTERM)
+        return None
+    if size and not any(map(may_be_filter, living(str(folder), program.pid, with_children=True))):
+        return size if copying.is_alive() else None  # A filter may have ended just now.
     copying.join(FILTER_SECONDS)
-    return not copying.is_alive()
+    if copying.is_alive():  # A filter would have ended by now.
+        with suppress(ValueError, RecursionError), (folder / "output").open("rb") as output:
+            return size if isinstance(json.loads(output.read(size)), dict | list) else None
+    return None
 
 
-def is_filter(process_id: int) -> bool:
-    """Return whether a leftover process reads from a pipe, or was started by one that does."""
+def may_be_filter(process_id: int) -> bool:
+    """Return whether a process reads from another one through a pipe. Without `/proc`, any process may do so."""
+    descriptors = Path(f"/proc/{process_id}/fd")
+    read: set[int] = set()
+    written: set[int] = set()
     with suppress(OSError):
-        while process_id not in (os.getpid(), 0):
-            if Path(f"/proc/{process_id}/fd/0").is_fifo():
-                return True
-            process_id = int(Path(f"/proc/{process_id}/stat").read_bytes().rpartition(b")")[2].split()[1])
-    return False
+        for descriptor in descriptors.iterdir():
+            if descriptor.is_fifo():
+                (written if descriptor.lstat().st_mode & stat.S_IWUSR else read).add(descriptor.stat().st_ino)
+        return bool(read - written) or (descriptors / "0").is_socket()  # Node.js pipes through sockets.
+    return True
 
 
 def reap_orphans(program_id: int) -> None:
@@ -148,12 +163,15 @@ def reap_orphans(program_id: int) -> None:
 
 def copy_output(stream: IO[bytes] | None, folder: Path, run: dict[str, Any]) -> None:
     """Copy the program's standard output to its file, if it is a pipe. If that fails, record why in `run`."""
-    while stream is not None and (chunk := os.read(stream.fileno(), LOG_BYTES)):
-        try:
-            with (folder / "output").open("ab") as output:
-                output.write(chunk)
-        except OSError as error:
-            run["output_error"] = f"its output could not be stored ({error.strerror})"
+    while stream is not None and select.select([stream], [], []):
+        with COPYING:
+            if not (chunk := os.read(stream.fileno(), LOG_BYTES)):
+                return
+            try:
+                with (folder / "output").open("ab") as output:
+                    output.write(chunk)
+            except OSError as error:
+                run["output_error"] = f"its output could not be stored ({error.strerror})"
 
 
 def copy_tail(stream: IO[bytes], file: Path) -> None:
