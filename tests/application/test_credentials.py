@@ -82,7 +82,8 @@ def test_9_22_a_demand_for_tls_is_kept(url, make_app, driver, arguments):
             charge.send()
 
 
-def test_9_22_a_context_without_readable_certificates_is_refused(url, make_app):
+def test_9_22_a_context_without_readable_certificates_is_refused(url, make_app, monkeypatch, tmp_path):
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
     arguments = {"ssl": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}
     _, charge = make_app(url, "asyncpg", arguments)
     with pytest.raises(Misconfigured, match="sslrootcert"):
@@ -244,11 +245,27 @@ def test_9_22_a_listener_that_raises_never_lowers_a_demand_for_tls(url, make_app
     assert len(calls) > 1
 
 
+def test_9_22_a_listener_that_raises_keeps_the_tls_of_the_applications_connections(url, make_app, monkeypatch):
+    requests = ["first"]
+    app, charge = make_app(url, "psycopg", listener=lambda *event: event[3].update(application_name=requests.pop()))
+    with app.session() as session:
+        session.connection()
+    monkeypatch.setattr(psycopg.ConnectionInfo, "get_parameters", lambda _: {"sslmode": "require"})
+    with pytest.raises(Unavailable):
+        charge.send()
+    app.session().get_bind().dispose()
+
+
 @pytest.mark.parametrize(("checks_name", "mode"), [(True, "verify-full"), (False, "verify-ca")])
-def test_9_22_a_context_gives_its_certificates(url, make_app, tmp_path, checks_name, mode):
+@pytest.mark.parametrize("source", ["file", "system's folder", "file, without a home folder"])
+def test_9_22_a_context_gives_its_certificates(url, make_app, tmp_path, monkeypatch, checks_name, mode, source):
+    monkeypatch.setenv("XDG_DATA_HOME", "/dev/null/data" if "without" in source else str(tmp_path))
     make = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out crt -subj /CN=x"
     subprocess.run(make.split(), cwd=tmp_path, check=True, capture_output=True)
-    context = ssl.create_default_context(cafile=tmp_path / "crt")
+    (tmp_path / "12345678.0").symlink_to("crt")
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
+    context = ssl.create_default_context(cafile=tmp_path / "crt" if "file" in source else None)
     context.check_hostname = checks_name
     given = []
 
@@ -259,6 +276,7 @@ def test_9_22_a_context_gives_its_certificates(url, make_app, tmp_path, checks_n
     with mock.patch("psycopg.connect", connect), pytest.raises(Unavailable):
         make_app(url, "asyncpg", {"ssl": context})[1].send()
     assert given[0] == (mode, (tmp_path / "crt").read_bytes())
+    assert make_app(url, "asyncpg", {"ssl": context})[0].get_queue().engine.url.query["sslrootcert"]  # For `up`.
     context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
     with pytest.raises(Misconfigured, match="revocation lists"):
         make_app(url, "asyncpg", {"ssl": context})[1].send()

@@ -10,10 +10,9 @@ import math
 import os
 import re
 import ssl
-import tempfile
 import weakref
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import closing, suppress
 from contextvars import Context, copy_context
 from copy import copy
 from typing import Any, Final, NoReturn
@@ -22,6 +21,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, Unavailable
 from recovery.storage import sqlalchemy_internals
+from recovery.storage.backends.postgresql.certificates import certificates_file
 from recovery.storage.log import warn_once
 
 RENAMED: Final = {"database": "dbname", "timeout": "connect_timeout"}
@@ -65,7 +65,7 @@ LISTENER_FAILED: Final = (
 )
 WITHOUT_LISTENER: Final = (
     "Your engine's do_connect listener or password function raised {error}, so the queue has connected without it. The "
-    "queue calls it in its own threads, outside any request."
+    "queue calls it in its own threads, outside any request. If it demands TLS, add that sslmode to your engine's URL."
 )
 OTHER_USER: Final = (
     "Your engine's do_connect listener changes the URL's user. The queue's own connections serve all requests, so if "
@@ -104,8 +104,8 @@ def _options_in_url(engine: sa.Engine) -> dict[str, str]:
 def needs_code(engine: sa.Engine) -> bool:
     """Return whether an engine's URL is not enough to connect, for example because a function supplies the password."""
     arguments = sqlalchemy_internals.connect_arguments(engine) or {}
-    # A context's certificates cannot go into a URL, and a pooler may reject these server settings in one.
-    if _verifies(arguments.get("ssl")) or "options" in _server_options(arguments.get("server_settings") or {}):
+    # These server settings cannot go into a URL either, because a pooler may reject them.
+    if "options" in _server_options(arguments.get("server_settings") or {}):
         return True
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
@@ -140,6 +140,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     in_url = _options_in_url(engine)
     # Keep no strong reference to the application's engine.
     dialect_of = weakref.ref(engine.dialect)
+    engine_of = weakref.ref(engine)
     own_dialect = own.dialect
 
     @sa.event.listens_for(own, "do_connect")
@@ -156,8 +157,11 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             current = variables.run(_current_arguments, dialect, record, current)
         except Exception as error:  # The listener may need a request, or the service that issues passwords is down.
             with suppress(own_dialect.loaded_dbapi.OperationalError):  # For example, the URL lacks the password.
-                if own.url.database or "sslmode" in kept:  # Otherwise, the listener chooses the database.
+                if "sslmode" in kept:
+                    return own_dialect.connect(*positional, **own_arguments)
+                if own.url.database:  # Otherwise, the listener chooses the database.
                     fallback = {name: value for name, value in _marked_copy(arguments).items() if not callable(value)}
+                    _tls_arguments(dialect, _arguments_in_pool(engine_of()))
                     fallback |= _tls_arguments(dialect, current)
                     connection = apply(dialect, fallback, positional, own_arguments)
                     connection = connection or own_dialect.connect(*positional, **own_arguments)
@@ -170,6 +174,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     def apply(dialect: sa.Dialect, current: dict[str, Any], positional: Any, own_arguments: dict[str, Any]) -> Any:
         """Add the engine's current arguments to the queue's. Return a connection, if SQLAlchemy cannot make it."""
         options, dropped = _for_libpq(dialect, current)
+        _check_certificates(current.get("ssl"), options, has_own_tls=has_own_tls)
         if sqlalchemy_internals.connect_listeners(dialect):
             dropped += _remove_location_options(
                 options, engine_url, in_url, keeps_options=_has_unchanged_options(current)
@@ -180,12 +185,27 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         for removed in ((arguments or {}).keys() - current.keys()) | {"ssl"}:
             own_arguments.pop(removed, None)
         own_arguments.update({name: value for name, value in options.items() if name not in kept})
-        with ExitStack() as stack:
-            if needs_file := _verifies(current.get("ssl")) and not has_own_tls:
-                own_arguments["sslrootcert"] = stack.enter_context(_certificates_of(current["ssl"]))
-            if "server_settings" in current and "options" in own_arguments and not has_own_url:
-                return _connect_with_optional_settings(own_dialect, positional, own_arguments)
-            return own_dialect.connect(*positional, **own_arguments) if needs_file else None
+        if "server_settings" in current and "options" in own_arguments and not has_own_url:
+            return _connect_with_optional_settings(own_dialect, positional, own_arguments)
+        return None
+
+
+def _check_certificates(tls: object, options: dict[str, str], *, has_own_tls: bool) -> None:
+    """Raise Misconfigured if the queue needs an `SSLContext`'s certificates and lacks them. Remove them otherwise."""
+    if _verifies(tls) and has_own_tls:
+        options.pop("sslrootcert", None)
+    elif _verifies(tls) and "sslrootcert" not in options:
+        raise Misconfigured(UNREADABLE_CONTEXT)
+
+
+def _arguments_in_pool(engine: sa.Engine | None) -> dict[str, Any]:
+    """Return the libpq options of an idle connection of the application, which its listener may have set."""
+    if engine is None or engine.dialect.is_async or not getattr(engine.pool, "checkedin", bool)():
+        return {}
+    with suppress(Exception), closing(engine.raw_connection()) as pooled:  # The pool may call the listener after all.
+        driver: Any = pooled.driver_connection
+        return dict(driver.get_dsn_parameters() if engine.driver == "psycopg2" else driver.info.get_parameters())
+    return {}
 
 
 def _tls_arguments(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -204,22 +224,6 @@ def _tls_arguments(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> dict[st
 
 def _verifies(tls: object) -> bool:
     return isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE
-
-
-@contextmanager
-def _certificates_of(context: ssl.SSLContext) -> Iterator[str]:
-    """Write the certificates that a context trusts to a temporary file, and yield its name. Raises Misconfigured."""
-    with ExitStack() as stack:
-        try:
-            text = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
-            file = stack.enter_context(tempfile.NamedTemporaryFile(suffix=".pem", buffering=0))
-            file.write(text.encode())
-        except (NotImplementedError, OSError) as error:  # The package truststore cannot list its certificates.
-            raise Misconfigured(UNREADABLE_CONTEXT) from error
-        # A context that was given a folder has loaded none of its certificates yet.
-        if not text or context.verify_flags & ssl.VERIFY_CRL_CHECK_LEAF:
-            raise Misconfigured(UNREADABLE_CONTEXT)
-        yield file.name
 
 
 class _Unchanged(str):
@@ -376,6 +380,8 @@ def _tls_options(value: Any) -> dict[str, str]:
     """Translate asyncpg's `ssl` argument to libpq options."""
     if isinstance(value, ssl.SSLContext):
         options = {"sslmode": TLS_MODES[_verifies(value) + value.check_hostname]}
+        if _verifies(value) and "PGSSLROOTCERT" not in os.environ and (file := certificates_file(value)):
+            options["sslrootcert"] = str(file)
         if value.minimum_version == ssl.TLSVersion.TLSv1_3:
             options["ssl_min_protocol_version"] = "TLSv1.3"
         return options
