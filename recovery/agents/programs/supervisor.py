@@ -119,27 +119,57 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
 def wait_for_output(copying: threading.Thread, program: subprocess.Popen[bytes], folder: Path) -> int | None:
     """After the program has exited, wait for any filter of its output.
 
-    Return the size of its result if what follows may come from a background process. Otherwise, return None.
+    Return the size of its result, or None to keep all output. What follows the result comes from a background process.
     """
     if program.stdout is None:
         return None
-    with COPYING:
-        unread = fcntl.ioctl(program.stdout, termios.FIONREAD, bytes(4))
-        size = (folder / "output").stat().st_size + int.from_bytes(unread, sys.byteorder)
+    size = output_size(program.stdout, folder)
     copying.join(POLL_SECONDS)
     if not copying.is_alive():
         return None
-    if size and not any(map(may_be_filter, living(str(folder), program.pid, with_children=True))):
-        return size if copying.is_alive() else None  # A filter may have ended just now.
+    remaining = living(str(folder), program.pid, with_children=True)
+    others = [process_id for process_id in remaining if not may_be_filter(process_id)]
+    if others != remaining:  # A quick filter has passed the result on by now.
+        size = size or output_size(program.stdout, folder)
+    if not size:
+        copying.join(FILTER_SECONDS)
+        return None
+    if others == remaining and copying.is_alive():  # Otherwise, a filter may have ended just now.
+        return size
+    # Terminating the other processes would make a pipeline in the background flush its output into the result.
+    send_signal(others, signal.SIGSTOP)
     copying.join(FILTER_SECONDS)
-    if copying.is_alive():  # A filter would have ended by now.
-        with suppress(ValueError, RecursionError), (folder / "output").open("rb") as output:
-            return size if isinstance(json.loads(output.read(size)), dict | list) else None
-    return None
+    filtered_size = output_size(program.stdout, folder)
+    send_signal(others, signal.SIGCONT)
+    output = (folder / "output").read_bytes()
+    next_line = output[size:].lstrip().partition(b"\n")[0]
+    # A filter would continue a JSON document only with another one.
+    return size if is_document(output[:size]) and not is_document(next_line) else filtered_size
+
+
+def output_size(stream: IO[bytes], folder: Path) -> int:
+    """Return how many bytes have been written to the program's output, including those that are still in its pipe."""
+    with COPYING:
+        unread = fcntl.ioctl(stream, termios.FIONREAD, bytes(4))
+        return (folder / "output").stat().st_size + int.from_bytes(unread, sys.byteorder)
+
+
+def is_document(text: bytes) -> bool:
+    """Return whether a text is a complete JSON object or array."""
+    with suppress(ValueError, RecursionError):
+        return isinstance(json.loads(text), dict | list)
+    return False
+
+
+def send_signal(process_ids: list[int], number: int) -> None:
+    """Send a signal to those of the processes that still exist."""
+    for process_id in process_ids:
+        with suppress(OSError):
+            os.kill(process_id, number)
 
 
 def may_be_filter(process_id: int) -> bool:
-    """Return whether a process reads from another one through a pipe. Without `/proc`, any process may do so."""
+    """Return whether a leftover process, or one that has started it, reads from a pipe. Without `/proc`, any may."""
     descriptors = Path(f"/proc/{process_id}/fd")
     read: set[int] = set()
     written: set[int] = set()
@@ -147,7 +177,10 @@ def may_be_filter(process_id: int) -> bool:
         for descriptor in descriptors.iterdir():
             if descriptor.is_fifo():
                 (written if descriptor.lstat().st_mode & stat.S_IWUSR else read).add(descriptor.stat().st_ino)
-        return bool(read - written) or (descriptors / "0").is_socket()  # Node.js pipes through sockets.
+        if read - written or (descriptors / "0").is_socket():  # Node.js pipes through sockets.
+            return True
+        parent = int(descriptors.with_name("stat").read_bytes().rpartition(b")")[2].split()[1])
+        return parent > 1 and parent != os.getpid() and may_be_filter(parent)
     return True
 
 
@@ -265,9 +298,7 @@ def end_all(mark: str, group: int, *, with_children: bool) -> None:
         if time.monotonic() > until or any(Path(mark, "steps").glob("waiting-*")):
             number = signal.SIGKILL
             remaining = [-group, *remaining] if group > 0 else remaining
-        for process_id in remaining:
-            with suppress(OSError):
-                os.kill(process_id, number)
+        send_signal(remaining, number)
         if number == signal.SIGTERM:
             number = 0  # This sends nothing. A second SIGTERM would interrupt the program's cleanup.
         with suppress(ChildProcessError):
