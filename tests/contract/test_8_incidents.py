@@ -662,8 +662,14 @@ def test_8_21_secrets_are_masked_for_people(database_url, run):
 
 def test_8_21_an_approver_sees_only_numbers_and_short_texts_under_a_token(open_queue):
     shown = {"token": "USDC", "tokenId": 7, "tokens": ["DAI", {"amount": 1.5}]}
-    shown |= {"token_price": "1500.25", "token_amount": "250000"}
-    secret = {"sms_token": "123456", "token_secret": 1234, "pin_token": {"password": 1234}, "by_token": {"k" * 20: 1}}
+    shown |= {"token_price": "1500.25", "token_quantity": "250000", "token_amount": "2.5E+5"}
+    secret = {
+        "sms_token": "123456",
+        "token_code": "123456",
+        "token_secret": 1234,
+        "pin_token": {"password": 1234},
+        "by_token": {"k" * 20: 1},
+    }
     queue = open_queue(principal="me")
     queue.send("default", shown | secret)
     Worker(queue, print, approval="boss").run(once=True)

@@ -8,9 +8,16 @@ import tempfile
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from typing import Final
 
 from recovery.errors import Misconfigured
+from recovery.storage.log import warn_once
 from recovery.storage.settings import data_folder, make_data_folder
+
+SYSTEM_CERTIFICATES: Final = (
+    "Your engine's SSLContext does not list its certificates, so the queue's own connections trust the system's. To "
+    "choose them, give the context a cafile, or set PGSSLROOTCERT."
+)
 
 
 def certificates_file(context: ssl.SSLContext) -> Path | None:
@@ -32,6 +39,8 @@ def _in_system() -> bytes:
     """Return the system's certificates if it has only a folder of them, which a context does not list."""
     paths = ssl.get_default_verify_paths()
     files = sorted(Path(paths.capath).glob("*.[0-9]")) if paths.capath and not paths.cafile else []
+    if files:
+        warn_once(SYSTEM_CERTIFICATES)
     return b"\n".join(file.read_bytes() for file in files if file.exists())
 
 
