@@ -28,7 +28,7 @@ from recovery.model.fields import as_title
 from recovery.model.labels import asked_text, label
 from recovery.model.messages import Claim
 from recovery.storage.disk import remove_folder, sync_file_systems, write_synced
-from recovery.storage.settings import data_folder, make_data_folder
+from recovery.storage.folders import data_folder, make_data_folder
 from recovery.worker.loop import logger
 
 AGENT_SETTINGS: Final = (".claude/settings.json", ".codex/config.toml")

@@ -24,12 +24,12 @@ from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
 from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_application_credentials
+from recovery.storage.folders import data_folder
 from recovery.storage.log import warn_once
 from recovery.storage.settings import (
     SCHEMA_VARIABLE,
     SECRET_VARIABLES,
     Settings,
-    data_folder,
     hide_urls,
     is_service,
     url_in_environment,

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from recovery.errors import Misconfigured
+from recovery.storage.folders import data_folder, make_data_folder
 from recovery.storage.log import warn_once
-from recovery.storage.settings import data_folder, make_data_folder
 
 SYSTEM_CERTIFICATES: Final = (
     "Your engine's SSLContext does not list its certificates, so the queue's own connections trust the system's. To "
