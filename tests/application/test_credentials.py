@@ -267,15 +267,15 @@ def test_9_22_a_context_gives_its_certificates(url, make_app, tmp_path, monkeypa
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
     context = ssl.create_default_context(cafile=tmp_path / "crt" if "file" in source else None)
     context.check_hostname = checks_name
-    given = []
+    tls_settings = []
 
     def connect(*_, sslmode, sslrootcert, **__):
-        given.append((sslmode, Path(sslrootcert).read_bytes()))
+        tls_settings.append((sslmode, Path(sslrootcert).read_bytes()))
         raise psycopg.OperationalError
 
     with mock.patch("psycopg.connect", connect), pytest.raises(Unavailable):
         make_app(url, "asyncpg", {"ssl": context})[1].send()
-    assert given[0] == (mode, (tmp_path / "crt").read_bytes())
+    assert tls_settings[0] == (mode, (tmp_path / "crt").read_bytes())
     assert make_app(url, "asyncpg", {"ssl": context})[0].get_queue().engine.url.query["sslrootcert"]  # For `up`.
     context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
     with pytest.raises(Misconfigured, match="revocation lists"):

@@ -140,7 +140,7 @@ def test_4_26_the_next_task_is_released_while_other_code_blocks(shop, blocker):
         else:
             is_blocking.set()
         if blocker == "before_commit":  # The keeper looks while the claim is not committed.
-            sa.event.listen(session, blocker, lambda _: time.sleep(1.5))
+            sa.event.listen(session, blocker, lambda _: time.sleep(1.5))  # Longer than the claim is held.
 
     states, _ = work(shop, block)
     assert (states, was_released) == (["done"] * COUNT, [True])

@@ -95,7 +95,8 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     log.start()
     output = threading.Thread(target=copy_output, args=[program.stdout, folder, run], daemon=True)
     output.start()
-    why = size = None
+    why = None
+    size = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
         reap_orphans(program.pid)
         time.sleep(POLL_SECONDS)

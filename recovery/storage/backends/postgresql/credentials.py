@@ -78,7 +78,7 @@ OWN_CODE: Final = (
 TLS_MODES: Final = ("require", "verify-ca", "verify-full")
 """The values of `sslmode` that demand TLS, from the weakest to the strictest."""
 _demands: Final[weakref.WeakKeyDictionary[sa.Dialect, dict[str, Any]]] = weakref.WeakKeyDictionary()
-"""For each engine, the connection arguments of the strictest demand for TLS that its listeners have made."""
+"""The strictest TLS settings seen so far for each engine. The queue uses them when the engine's listener fails."""
 
 
 def url_with_arguments(engine: sa.Engine) -> sa.URL:
@@ -161,14 +161,14 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
                     return own_dialect.connect(*positional, **own_arguments)
                 if own.url.database:  # Otherwise, the listener chooses the database.
                     fallback = {name: value for name, value in _marked_copy(arguments).items() if not callable(value)}
-                    _tls_arguments(dialect, _arguments_in_pool(engine_of()))
-                    fallback |= _tls_arguments(dialect, current)
+                    _record_tls_demand(dialect, _arguments_in_pool(engine_of()))
+                    fallback |= _record_tls_demand(dialect, current)
                     connection = apply(dialect, fallback, positional, own_arguments)
                     connection = connection or own_dialect.connect(*positional, **own_arguments)
                     warn_once(WITHOUT_LISTENER.format(error=type(error).__name__))
                     return connection
             raise Unavailable(LISTENER_FAILED.format(error=type(error).__name__)) from error
-        _tls_arguments(dialect, current)
+        _record_tls_demand(dialect, current)
         return apply(dialect, current, positional, own_arguments)
 
     def apply(dialect: sa.Dialect, current: dict[str, Any], positional: Any, own_arguments: dict[str, Any]) -> Any:
@@ -208,7 +208,7 @@ def _arguments_in_pool(engine: sa.Engine | None) -> dict[str, Any]:
     return {}
 
 
-def _tls_arguments(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> dict[str, Any]:
+def _record_tls_demand(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Record what connection arguments demand of TLS. Return the arguments of the strictest demand so far."""
 
     def strictness(demand: Mapping[str, Any]) -> int:
@@ -379,9 +379,11 @@ def _dsn_options(dsn: str) -> dict[str, str]:
 def _tls_options(value: Any) -> dict[str, str]:
     """Translate asyncpg's `ssl` argument to libpq options."""
     if isinstance(value, ssl.SSLContext):
-        options = {"sslmode": TLS_MODES[_verifies(value) + value.check_hostname]}
-        if _verifies(value) and "PGSSLROOTCERT" not in os.environ and (file := certificates_file(value)):
-            options["sslrootcert"] = str(file)
+        options = {"sslmode": "require"}
+        if _verifies(value):
+            options["sslmode"] = "verify-full" if value.check_hostname else "verify-ca"
+            if "PGSSLROOTCERT" not in os.environ and (file := certificates_file(value)):
+                options["sslrootcert"] = str(file)
         if value.minimum_version == ssl.TLSVersion.TLSv1_3:
             options["ssl_min_protocol_version"] = "TLSv1.3"
         return options

@@ -1,4 +1,4 @@
-"""Commands with a duration such as `1m30`, a repeated filter, an ignored flag, and a program that starts a daemon."""
+"""Runs commands that use the duration `1m30`, repeat a filter, pass an ignored flag, or start a daemon."""
 
 import json
 import subprocess
