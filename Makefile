@@ -77,7 +77,8 @@ test: setup ## run every clause and the races on SQLite and PostgreSQL
 	$(PYTEST) -n 4 -m "not slow and not release" --ignore tests/proof $(TESTS)
 
 test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs
-	$(PYTEST) -n 5 -m "slow and not release" $(TESTS) $(OR_NONE)
+	$(PYTEST) -n 5 -m "slow and not alone and not release" $(TESTS) $(OR_NONE)
+	$(BIN)/pytest -m alone $(TESTS) $(OR_NONE)
 
 # The latest 2.0 goes into a folder of its own, which hides the locked release.
 OLDER := $(CURDIR)/$(VENV)/sqlalchemy-2.0

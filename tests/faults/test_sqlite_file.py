@@ -295,6 +295,7 @@ def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.alone  # On a busy CPU, a writer that was woken is too late, and the last one takes the lock again.
 def test_9_9_no_writer_starves(url):
     """Eight processes that write without a pause get about as many transactions each, and none waits for long."""
     start, counts = processes.Barrier(8), processes.RawArray("i", 8)
