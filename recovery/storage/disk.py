@@ -11,6 +11,7 @@ import os
 import shutil
 import stat
 import sys
+import uuid
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,7 +29,7 @@ def sync(file: Path) -> None:
 
 def write_synced(file: Path, text: str) -> None:
     """Write a text file atomically and durably, so that even a power cut cannot leave it half written."""
-    part = file.with_name(f"{file.name}.part")
+    part = file.with_name(f"{file.name}.{uuid.uuid4().hex}.part")  # Several processes may write the same file.
     part.write_text(text, encoding="utf-8")
     sync(part)
     part.rename(file)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from recovery.errors import Misconfigured
+from recovery.storage.disk import write_synced
 from recovery.storage.folders import data_folder, make_data_folder
 from recovery.storage.log import warn_once
 
@@ -47,9 +48,7 @@ def _in_system() -> bytes:
 def _written(folder: Path, text: bytes) -> Path:
     file = folder / f"certificates-{hashlib.sha256(text).hexdigest()[:16]}.pem"
     if not file.exists():
-        with tempfile.NamedTemporaryFile(dir=folder, delete=False) as unfinished:
-            unfinished.write(text)
-        Path(unfinished.name).replace(file)
+        write_synced(file, text.decode(errors="replace"))
     return file
 
 
