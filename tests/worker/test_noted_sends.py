@@ -3,14 +3,16 @@
 import asyncio
 import contextvars
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import Session, sessionmaker
 
 from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, TaskRepository
 from recovery.testing import run_claimable, sent
+from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
@@ -353,3 +355,30 @@ def test_4_33_tasks_may_send_to_each_others_keys(open_queue, database_url):
     queue.send_all(transfer.using(key=own).message(own, other, 100) for own, other in ("ab", "ba"))
     assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"] * 202
     engine.dispose()
+
+
+@only_postgresql
+def test_4_33_a_request_may_change_a_row_after_its_send_with_the_same_key(shop):
+    mail = mail_of(shop.app).using(key="7")
+    with Session(shop.engine) as session, session.begin():
+        session.add(Point(id=7, order_id=0))
+
+    @shop.task(max_attempts=1)
+    def confirm(session):
+        point = session.get_one(Point, 7)
+        mail.send("second")
+        point.order_id = Point.order_id + 1
+
+    waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+
+    def finish_request():
+        wait_for(lambda: request.scalar(sa.text(waiting)))
+        request.get_one(Point, 7).order_id = Point.order_id + 1
+        request.commit()
+
+    with Session(shop.engine) as request, ThreadPoolExecutor(1) as thread:
+        shop.queue.on(request).send(mail.message("first"))
+        finished = thread.submit(finish_request)
+        (task,) = run(shop, confirm.message())
+        finished.result()
+    assert (task.state, shop.points()) == ("done", [2])
