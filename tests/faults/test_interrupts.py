@@ -63,8 +63,10 @@ def test_9_5_an_interrupt_at_any_moment(backend, database_url):
                 _kept = interrupt
             other_thread.submit(place.queue.finish, claim, "result").result(PATIENCE_SECONDS)
     assert moment > 100
-    del _kept
-    gc.collect()  # The driver warns of connections that were interrupted while they were opened.
+    del _kept, place
+    # The driver warns of connections that an interrupt has left open. Some are freed only after a finalizer has run.
+    while gc.collect():
+        pass
 
 
 def test_9_5_an_interrupted_call_holds_no_lock(engine, open_queue, clock):
