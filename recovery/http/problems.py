@@ -17,6 +17,7 @@ from recovery.errors import (
     InvalidEnvelope,
     NotFound,
     PayloadCollision,
+    QueueFull,
     RateLimited,
     ReadOnly,
     RecoveryError,
@@ -87,6 +88,9 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
         return error
     if isinstance(error, RateLimited):  # Reported as Busy, which clients of every release understand.
         return Problem(429, str(error), "rate", error.rate, error="Busy", retry_after=error.retry_after_seconds)
+    if isinstance(error, QueueFull):
+        facts = {"queue": error.queue, "waiting": error.waiting, "batch_size": error.batch_size}
+        return Problem(429, str(error), "backlog", error.limit, error="QueueFull", retry_after=1, **facts)
     status = next((status for kind, status in STATUS if isinstance(error, kind)), 500)
     name = type(error).__name__
     if status == 404:

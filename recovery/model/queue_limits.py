@@ -1,15 +1,26 @@
-"""The rate and concurrency limits of a queue (section 17 of the contract)."""
+"""The rate, concurrency and backlog limits of a queue (section 17 of the contract)."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Final, NamedTuple
 
 from recovery.model.access.rates import parse_rate
 
 RUNNING_MAX: Final = 10_000
+BACKLOG_MAX: Final = 1_000_000_000
 HOLD_SECONDS_MAX: Final = 3_600.0
+
+
+class Unchanged(Enum):
+    """Marks that `Queue.limit` was called without a backlog limit. None would remove the limit."""
+
+    UNCHANGED = "unchanged"
+
+
+UNCHANGED: Final = Unchanged.UNCHANGED
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,9 +36,11 @@ class QueueLimit:
     fair: bool = False
     held_until: float | None = None
     reason: str | None = field(default=None, repr=False)
+    backlog: int | None = None
 
     def __str__(self) -> str:
         limits = [self.rate, self.running and f"{self.running} at a time", self.fair and "keys take turns"]
+        limits.append(self.backlog and f"a backlog of {self.backlog:,}")
         return ", ".join(text for text in limits if text) or "none"
 
 

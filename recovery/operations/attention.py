@@ -25,6 +25,7 @@ from recovery.model.failures import short_error
 from recovery.model.labels import subject_of
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern, Overview
+from recovery.model.queue_limits import QueueLimit
 from recovery.model.schedules import Schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
@@ -66,6 +67,8 @@ STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
 SKIPS_MIN: Final = 3
 """How many consecutive runs a schedule must skip, because its last task is still open, before it is reported."""
+NEARLY_FULL: Final = 0.9
+"""The share of its backlog limit from which a queue is reported."""
 LARGE_TASKS: Final = 50_000
 SUCCESS_SECONDS: Final = 600
 OUTAGE_FAILURES: Final = 5
@@ -79,7 +82,7 @@ URGENCY: Final = (
     (kinds.RUNNING_LONG,),
     (Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
     (kinds.LIMITS_IGNORED,),
-    (kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
+    (kinds.QUEUE_FULL, kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
     (kinds.QUESTIONS,),
 )
 """The kinds of concern in groups of equal urgency, most urgent first, so that causes precede their consequences.
@@ -125,6 +128,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *held.values(),
         *finder.unknown_functions(queues),
         *_ignored_limits(queues, workers),
+        *_full(queues),
         *(
             concern
             for status in served
@@ -195,10 +199,20 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], bac
 def _ignored_limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
     for status in queues:
         owners = [worker.owner for worker in workers if worker.ignores_limits and status.queue in worker.queues]
-        if status.limit is not None and owners:
+        if owners and status.limit is not None and replace(status.limit, backlog=None) != QueueLimit():
             who = f"The worker {owners[0]!r}" + (f" and {len(owners) - 1} more ignore" if owners[1:] else " ignores")
             sentence = f"{who} the limits of {status.queue!r}. Upgrade every worker and service of an earlier release"
             yield Concern(kinds.LIMITS_IGNORED, len(owners), sentence, suggested("limit", status.queue), status.queue)
+
+
+def _full(queues: Sequence[QueueStatus]) -> Iterator[Concern]:
+    for status in queues:
+        limit = status.limit.backlog if status.limit else None
+        count = status.waiting + status.later + status.blocked
+        if limit and count >= NEARLY_FULL * limit:
+            state = "full, and refuses new tasks" if count >= limit else "nearly full"
+            sentence = f"The queue {status.queue!r} is {state}: {count:,} wait, and its backlog limit is {limit:,}"
+            yield Concern(kinds.QUEUE_FULL, count, sentence, suggested("limit", status.queue), status.queue)
 
 
 def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:

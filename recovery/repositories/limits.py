@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from typing import Any, Final
 
@@ -18,8 +19,17 @@ from recovery.errors import InvalidEnvelope
 from recovery.model import states
 from recovery.model.access.rates import checked_rate
 from recovery.model.fields import shortened
-from recovery.model.queue_limits import HOLD_SECONDS_MAX, RUNNING_MAX, Pace, QueueLimit
+from recovery.model.queue_limits import (
+    BACKLOG_MAX,
+    HOLD_SECONDS_MAX,
+    RUNNING_MAX,
+    UNCHANGED,
+    Pace,
+    QueueLimit,
+    Unchanged,
+)
 from recovery.model.validation import BATCH_MAX, checked_int, checked_text
+from recovery.repositories.backlog_limits import BacklogLimitRepository
 from recovery.repositories.base import Repository, among_parameter, first_by, is_among
 from recovery.repositories.rows import Row, TaskRow
 from recovery.storage import topics
@@ -96,9 +106,15 @@ class LimitRow(Row):
 class LimitRepository(Repository):
     """Sets and reads queue limits, and counts each started task against them."""
 
-    def set(self, queue: str, rate: str | None, running: int | None, fair: bool) -> None:
-        """Replace the limits of a queue. If the queue is on hold (temporarily stopped), it stays on hold."""
-        queue = checked_limits(queue, rate, running, fair)
+    def set(
+        self, queue: str, rate: str | None, running: int | None, fair: bool, backlog: int | Unchanged | None
+    ) -> None:
+        """Change the limits of a queue as `Queue.limit` describes. A queue that is on hold stays on hold."""
+        queue = checked_limits(queue, rate, running, fair, backlog)
+        if backlog is not UNCHANGED:
+            BacklogLimitRepository(self.unit).set(queue, backlog)
+            if rate is None and running is None and not fair:
+                return
         pace = None if rate is None else Pace.of(rate)
         self._lock_or_add(queue)
         row = self.of_queues([queue])[queue]
@@ -136,13 +152,16 @@ class LimitRepository(Repository):
 
     def all(self) -> dict[str, QueueLimit]:
         """Return the limits of each queue that has any."""
-        return {
+        limits = {
             row.queue: QueueLimit(
                 row.rate, row.running_max, bool(row.fair), row.held_until if row.held_seconds() else None, row.reason()
             )
             for row in self.fetch(LimitRow, _all_limits(self.tables))
             if not row.is_empty()
         }
+        for queue, backlog in BacklogLimitRepository(self.unit).all().items():
+            limits[queue] = replace(limits.get(queue, QueueLimit()), backlog=backlog)
+        return limits
 
     def of_queues(self, queues: Collection[str]) -> dict[str, LimitRow]:
         """Return the limits of these queues by name, without locking. Queues without limits are omitted."""
@@ -294,11 +313,13 @@ def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.I
     return insert_new(slots, "queue", "number")
 
 
-def checked_limits(queue: object, rate: str | None, running: object, fair: object) -> str:
+def checked_limits(queue: object, rate: str | None, running: object, fair: object, backlog: object) -> str:
     """Validate a queue's name and limits, and return the name. Raises InvalidEnvelope."""
     checked_rate(rate)
     if running is not None:
         checked_int(running, "running", 1, RUNNING_MAX)
+    if backlog is not None and backlog is not UNCHANGED:
+        checked_int(backlog, "backlog", 1, BACKLOG_MAX)
     if type(fair) is not bool:
         raise InvalidEnvelope("fair must be True or False.", field="fair")
     return checked_text(queue, "queue")

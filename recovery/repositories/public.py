@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.repositories.unit import Unit
-from recovery.storage.database import check_schema, stored_revision
+from recovery.storage.database import check_schema, is_unreadable, stored_revision
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.sessions import Bind, current_savepoints, is_session
 from recovery.storage.settings import Settings
@@ -48,7 +48,8 @@ class Units:
         return self.runner.write(lambda connection: work(self._unit(connection)), **options)
 
     def _unit(self, connection: sa.Connection) -> Unit:
-        return Unit(connection, self.settings)
+        search_path = self.runner.caller.search_path if isinstance(self.runner, Savepoints) else ""
+        return Unit(connection, self.settings, search_path)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
         """Write one item, such as a message, and return its result.
@@ -78,22 +79,13 @@ class _CheckedUnits(Units):
         tables = self.settings.tables
         location = (tables.prefix, connection.schema_for_object(tables.version) or self.runner.caller.search_path)
         checked = _checked_locations.setdefault(connection.dialect, set())
-        if location not in checked and _is_unreadable(connection, tables.version):
+        if location not in checked and is_unreadable(connection, tables.version):
             checked.add(location)
         # If the tables are missing, the operation itself fails, and the runner reports the cause.
         if location not in checked and stored_revision(connection, tables) is not None:
             check_schema(connection, tables)
             checked.add(location)
         return super()._unit(connection)
-
-
-def _is_unreadable(connection: sa.Connection, table: sa.Table) -> bool:
-    """Return whether a table exists, but the connection's role may not read it."""
-    if connection.dialect.name != "postgresql":
-        return False
-    parts = filter(None, (connection.schema_for_object(table), table.name))
-    name = ".".join(map(connection.dialect.identifier_preparer.quote_identifier, parts))
-    return connection.scalar(sa.select(sa.func.has_table_privilege(sa.func.to_regclass(name), "SELECT"))) is False
 
 
 def _write_one(call: _Call[T, R]) -> R:

@@ -39,6 +39,7 @@ from recovery.model.messages import (
     Claim,
     QueueStatus,
 )
+from recovery.model.queue_limits import UNCHANGED, Unchanged
 from recovery.model.validation import (
     checked_names,
 )
@@ -109,6 +110,11 @@ async def list_claimable(
     return JsonResponse(await context.long_poll(poll, watch, wait, service.read_polls) or [])
 
 
+BACKLOG: Final = Field({"type": ["integer", "null"]}).described(
+    "How many tasks may wait. null removes this limit. If it is the only field, the other limits are kept."
+)
+
+
 def _read_queue_to_limit(queue: str, _: str, context: Context) -> str:
     if not context.access.operates:
         raise Problem(403, "Only an operator may limit a queue. Use a token created with --operate.")
@@ -122,7 +128,8 @@ def limit(
     rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
     running: Annotated[int | None, Field(INTEGER).described("How many tasks may run at a time.")] = None,
     fair: Annotated[bool, FLAG.described("true: share the queue fairly among keys, so that they take turns.")] = False,
+    backlog: Annotated[int | Unchanged | None, BACKLOG] = UNCHANGED,
 ) -> Response:
-    """Replace the limits of a queue, which apply across all workers. An empty object removes them."""
-    context.queue.limit(queue, rate=rate, running=running, fair=fair)
+    """Set the limits of a queue, which apply across all workers. An empty object removes all but `backlog`."""
+    context.queue.limit(queue, rate=rate, running=running, fair=fair, backlog=backlog)
     return Response(status_code=204)

@@ -150,7 +150,7 @@ class WebhookRepository(Repository):
         message = message_from(
             webhook.name, webhook.to, payload, self.settings, message_id=event.delivery_id, **options
         )
-        (ack,) = MessageRepository(self.unit).receive([message])
+        (ack,) = MessageRepository(self.unit).receive_within_limits([message])
         if not ack.duplicate:
             self._store_digest(digest, ack.task_id)
         return ack
