@@ -78,11 +78,12 @@ def call_of(task: Task) -> str | None:
     if task.function is None:
         return None
     named = ((name, value) for name, value in masked(task.payload).items() if name != FUNCTION_KEY)
-    arguments = [f"{name}={_shortened_json(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
+    arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{task.function}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
 
-def _shortened_json(value: object) -> str:
+def printed_argument(value: object) -> str:
+    """Format an argument as a task list shows it: as JSON, shortened if it is long."""
     text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str | list) else value, ensure_ascii=False)
     return shortened(text, ARGUMENT_CHARACTERS)
 

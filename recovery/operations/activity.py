@@ -8,10 +8,11 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range
+from recovery.operations.sampling import Sampler, complete_sample, is_work
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository
 from recovery.repositories.tasks.put_off import waiting_since
+from recovery.repositories.tasks.time_ranges import number_range
 from recovery.storage.backends.sql import rounded_down
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state

@@ -16,6 +16,7 @@ from recovery.model.overview import QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
 from recovery.repositories import CallerRepository, Unit
+from recovery.repositories.base import joined_by_number
 from recovery.repositories.early_deletion import EarlyDeletionRepository
 from recovery.repositories.tasks.queries import UNREADABLE, decoded
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
@@ -176,7 +177,7 @@ def _check_data(connection: sa.Connection, settings: Settings) -> Iterator[Findi
         yield Finding("error", f"There are {messages} messages and {all_tasks} tasks. Some were deleted.", restore)
     if results != all_tasks - open_tasks:
         yield Finding("error", f"{all_tasks - open_tasks} tasks have ended, and {results} have a result.", restore)
-    payloads = sa.select(inbox.c.task_id, inbox.c.payload).join(tasks, tasks.c.number == inbox.c.number)
+    payloads = sa.select(inbox.c.task_id, inbox.c.payload).select_from(joined_by_number(tasks, inbox))
     is_open = in_state(tasks, *states.TASK_OPEN)
     for row in connection.execute(payloads.where(is_open).limit(ROWS_MAX)):
         if decoded(row.payload) is UNREADABLE:

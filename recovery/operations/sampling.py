@@ -153,11 +153,6 @@ def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement
     return number % PRIME * GOLDEN_STEP % PRIME < round(share * PRIME)
 
 
-def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
-    """Return subqueries for the lowest and the highest task row number. Each needs only one index lookup."""
-    return [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
-
-
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     """Return a SQL condition for the tasks that workers run.
 

@@ -15,12 +15,13 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
-from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
+from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.entries import longest_earlier_run
 from recovery.repositories.tasks.lists import function_name
+from recovery.repositories.tasks.time_ranges import number_range
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
 from recovery.storage.settings import Settings

@@ -18,7 +18,7 @@ from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.model.validation import TIME_MAX
-from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.base import Repository, among_parameter, is_among, joined_by_number
 from recovery.repositories.entries import first_claimed_at, longest_earlier_run
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
@@ -192,13 +192,10 @@ class EarlyDeletionRepository(Repository):
         is_overdue = tasks.c.ended_at + tasks.c.keep + UNDELIVERED_SECONDS < NOW_ONCE
         is_deduplication_over = ~deletions.c.has_own_id | (tasks.c.ended_at + RETENTION_SECONDS_MIN < NOW_ONCE)
         is_undelivered = outbox.c.recipient.is_not(None) & (outbox.c.state != states.SENT)
-        held = sa.select(tasks.c.queue, outbox.c.recipient).join_from(
-            deletions, tasks, tasks.c.number == deletions.c.number
-        )
-        held = held.join(outbox, outbox.c.number == tasks.c.number)
-        row = self.execute(
-            held.where(tasks.c.state == states.DONE, is_overdue, is_deduplication_over, is_undelivered).limit(1)
-        ).first()
+        is_held = (tasks.c.state == states.DONE) & is_overdue & is_deduplication_over & is_undelivered
+        held = sa.select(tasks.c.queue, outbox.c.recipient).select_from(joined_by_number(deletions, tasks, outbox))
+        # CASE hides the condition from the planner, which would otherwise make these plain joins.
+        row = self.execute(held.where(sa.case((is_held, 1), else_=0) == 1).limit(1)).first()
         return None if row is None else (row.queue, row.recipient)
 
     def _shortened(self, page: list[Position]) -> list[Position]:

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
-from recovery.repositories.base import Repository, among_parameter, first_by, is_among
+from recovery.repositories.base import Repository, among_parameter, by_number, first_by, is_among
 from recovery.repositories.limits import LimitRepository, has_limits
 from recovery.repositories.replies import pending_index_terms
 from recovery.repositories.tasks.lookups import LookupRepository
@@ -103,5 +103,6 @@ def _pending_replies(tables: Tables, *, for_recipient: bool) -> sa.Executable:
 def _ended_tasks(tables: Tables, *, is_one: bool) -> sa.Executable:
     inbox = tables.inbox
     tasks = tables.tasks
-    rows = sa.select(inbox.c.task_id, tasks.c.state).join_from(inbox, tasks, tasks.c.number == inbox.c.number)
-    return rows.where(is_among(inbox.c.task_id, "task_ids", is_one=is_one), tasks.c.ended_at.is_not(None))
+    rows = sa.select(inbox.c.task_id, by_number(tasks.c.state, tasks, inbox).label("state"))
+    has_ended = by_number(tasks.c.ended_at, tasks, inbox).is_not(None)
+    return rows.where(is_among(inbox.c.task_id, "task_ids", is_one=is_one), has_ended)

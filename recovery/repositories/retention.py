@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.base import Repository, among_parameter, is_among, joined_by_number
 from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.early_deletion import EarlyDeletionRepository, EarlyDeletionRow, Position
 from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
@@ -205,7 +205,7 @@ def _tasks_after(tables: Tables) -> sa.Select[Any]:
     inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
     rows = sa.select(*columns, inbox.c.task_id, inbox.c.root, NOW.label("now"))
-    rows = rows.join_from(tasks, inbox, inbox.c.number == tasks.c.number)
+    rows = rows.select_from(joined_by_number(tasks, inbox))
     rows = rows.where(tasks.c.number > sa.bindparam("after", type_=sa.BigInteger)).order_by(tasks.c.number)
     return rows.limit(sa.bindparam("limit", type_=sa.Integer))
 
@@ -216,7 +216,7 @@ def _chain(tables: Tables) -> sa.Select[Any]:
     tasks = tables.tasks
     inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)
-    rows = rows.join_from(inbox, tasks, inbox.c.number == tasks.c.number)
+    rows = rows.select_from(joined_by_number(inbox, tasks))
     return rows.where(inbox.c.root == sa.bindparam("root", type_=sa.BigInteger)).order_by(inbox.c.number + 0)
 
 

@@ -18,10 +18,12 @@ from typing import Any, Final
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from recovery.errors import Misconfigured
+from recovery.model.messages import QueueStatus
 from recovery.model.overview import KINDS
 from recovery.model.states import TASK_PARKED
 from recovery.model.traces import untraced
-from recovery.queue import Queue
+from recovery.operations.totals import EXACT_TASKS, Totals
+from recovery.queue import Queue, database_runtime
 from recovery.worker.execution.attempt import Kind, Outcome
 from recovery.worker.execution.slots import Slots
 from recovery.worker.loop import PAUSE_SECONDS, background_thread, logger
@@ -30,6 +32,7 @@ from recovery.worker.pool.processes import write_lines
 BUCKETS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600, 21_600)
 BEAT_SECONDS: Final = 1.0
 FROZEN_SECONDS: Final = 10.0
+ESTIMATED: Final = f"is an estimate, up to a minute old, if more than {EXACT_TASKS:,} tasks are stored."
 
 
 class AttemptPipe:
@@ -202,6 +205,7 @@ class _Collector:
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
+        self._totals = Totals(queue.settings)
 
     def describe(self) -> list[Any]:
         """Return no metric descriptions, so that registering this collector does not query the database."""
@@ -216,21 +220,34 @@ class _Collector:
     def _families(self) -> Iterator[Any]:
         from prometheus_client.core import GaugeMetricFamily
 
-        queues = self._queue.queues()
+        overview = self._queue.overview()
+        ended, delivery = database_runtime(self._queue).transactions.read(self._totals.read, by_index=True)
+        served = (name for worker in overview.workers for name in worker.queues)
+        queues = {name: QueueStatus(name, 0, 0, 0, 0, None, None) for name in (*ended, *served)}
+        queues |= {status.queue: status for status in overview.queues}
         now = time.time()
-        tasks = GaugeMetricFamily("recovery_tasks", "Tasks by queue and state.", labels=["queue", "state"])
+        tasks = GaugeMetricFamily(
+            "recovery_tasks",
+            f"Tasks by queue and state. The count of ended tasks {ESTIMATED}",
+            labels=["queue", "state"],
+        )
+        limits = GaugeMetricFamily("recovery_backlog_limit", "How many tasks may wait in a queue.", labels=["queue"])
         ages = GaugeMetricFamily(
             "recovery_oldest_waiting_seconds", "How long the oldest waiting task has been claimable.", labels=["queue"]
         )
-        for status in queues:
-            for state in ("waiting", "later", "running", *TASK_PARKED, "ended"):
+        for status in queues.values():
+            for state in ("waiting", "later", "running", *TASK_PARKED):
                 tasks.add_metric([status.queue, state], getattr(status, state))
+            tasks.add_metric([status.queue, "ended"], ended.get(status.queue, 0))
+            if status.limit and status.limit.backlog:
+                limits.add_metric([status.queue], status.limit.backlog)
             ages.add_metric([status.queue], 0 if status.oldest_at is None else max(0.0, now - status.oldest_at))
-        replies = GaugeMetricFamily("recovery_replies", "Replies by state.", labels=["state"])
-        for state, count in self._queue.counts().delivery.items():
+        replies = GaugeMetricFamily(
+            "recovery_replies", f"Replies by state. The count of pending and sent replies {ESTIMATED}", labels=["state"]
+        )
+        for state, count in delivery.items():
             replies.add_metric([state], count)
         workers = GaugeMetricFamily("recovery_workers", "Workers that are alive.")
-        overview = self._queue.overview()
         workers.add_metric([], len(overview.workers))
         attention = GaugeMetricFamily("recovery_attention", "Tasks and replies that need attention.", labels=["kind"])
         for kind in KINDS:
@@ -239,7 +256,7 @@ class _Collector:
             "recovery_replies_to_deliver", "Replies to deliver, excluding those that nobody collects."
         )
         backlog.add_metric([], overview.replies_to_deliver)
-        yield from (tasks, ages, replies, workers, attention, backlog)
+        yield from (tasks, limits, ages, replies, workers, attention, backlog)
 
 
 class Pulses:

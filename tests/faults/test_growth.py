@@ -16,8 +16,9 @@ from typing import NamedTuple
 import pytest
 import sqlalchemy as sa
 
-from recovery import Message, Queue, open_engine
+from recovery import ManualClock, Message, Queue, open_engine
 from recovery.model.exchange import Action, Demand, Exchange, Update
+from recovery.operations.totals import Totals
 from recovery.repositories.readiness import ReadinessRepository
 from recovery.repositories.unit import Unit
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
@@ -430,3 +431,52 @@ def test_8_14_the_overview_grows_no_faster_than_what_it_counts(database_url, clo
             assert measure("overview", queue.overview).attention
             costs.append(dict(measure.costs))
         measure.check(costs[1], factor=15)  # Deeper indexes cost a little more for each row.
+
+
+@pytest.mark.parametrize(
+    "statistics", ["fresh", *(pytest.param(s, marks=pytest.mark.slow) for s in ("missing", "emptied"))]
+)
+def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics):
+    """What is polled, or has a time filter, costs about the same beside ten times as many ended tasks."""
+    without_autovacuum(database_url)
+    clock = ManualClock(1e8)
+    done = Crowd("done", "'a'", "5", reply="sent", recipient="'me'")
+    failed = Crowd("failed", "'a'", "5", reply="kept")
+    if statistics == "emptied":
+        run_script(database_url, inserts(done, 1, 500) + "DELETE FROM outbox; DELETE FROM tasks; DELETE FROM inbox;")
+        run_script(database_url, "ANALYZE;")
+    with Queue.open(database_url, principal="me", clock=clock) as queue:
+        measure, costs = Meter(queue.engine), []
+        queue.limit("b", backlog=1_000)
+        for first, count in ((1, 6_000), (6_001, 54_000)):
+            run_script(
+                database_url,
+                inserts(failed, first, count // 100)
+                + inserts(done, first + count // 100, count - count // 100)
+                + f"UPDATE tasks SET received_at = number * 100, ended_at = number * 100 + 1 WHERE number >= {first};"
+                + "ANALYZE;" * (statistics == "fresh"),
+            )
+            queue.engine.dispose()
+            end = (first + count) * 100
+            period = {"since": end // 2, "until": end // 2 + 3_000}
+            for name, criteria in {
+                "since": {"since": end - 3_000},
+                "ended since": {"ended_since": end - 3_000},
+                "a period": period,
+                "an ended period": {f"ended_{name}": at for name, at in period.items()},
+                "since, by sender": {"since": end - 3_000, "sender": "me", "message_id": "message"},
+            }.items():
+                assert len(measure(f"list {name}", queue.tasks, **criteria)) == 30
+                assert measure(f"count {name}", queue.count_tasks, with_retried=False, **criteria) == 30
+            for state in ("failed", "pending", "open"):
+                assert not measure(f"list {state} since", queue.tasks, since=end - 3_000, state=state)
+            assert measure("list", queue.tasks)
+            assert measure("task", queue.task, "task 77")
+            assert measure("wait", queue.runtime.ended_task, "task 77")
+            measure("workload", queue.workload)
+            totals = Totals(queue.settings)
+            ended, replies = measure("totals", queue.runtime.transactions.read, totals.read, by_index=True)
+            assert ended["a"] == pytest.approx(first + count, rel=0.02)
+            assert replies["sent"] == pytest.approx(first + count, rel=0.05)
+            costs.append(dict(measure.costs))
+        measure.check(costs[0], statistics)

@@ -13,18 +13,20 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.argument_search import has_argument, search_substrings
 from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX, canonical_json
 from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
-from recovery.model.filters import COUNTED_MAX, TaskFilter
+from recovery.model.fields import TIME
+from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
-from recovery.model.secrets import has_argument, search_substring
-from recovery.repositories.base import Repository, first_by
+from recovery.repositories.base import Repository, by_number, first_by
 from recovery.repositories.entries import CAUSE, RETRY, TASK, Kind
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.put_off import of_last_attempt
 from recovery.repositories.tasks.queries import as_task, decoded, stored_tasks
-from recovery.storage.backends.sql import byte_length, text_after
+from recovery.repositories.tasks.time_ranges import TimeRanges, time_conditions
+from recovery.storage.backends.sql import byte_length, is_any, text_after
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
@@ -32,6 +34,8 @@ CANDIDATES_MIN: Final = 200
 """The minimum number of rows to fetch per query when a list is filtered by argument or cause, partly in Python."""
 COUNTED_PAGE: Final = 500
 """The number of rows to fetch per query when counting requires checking errors or payloads in Python."""
+IN_MESSAGE: Final = ("text", "search", "title", "message_id", "function", "argument", "sender")
+"""The criteria that look at the inbox."""
 
 
 class ListedRow(StoredTaskRow):
@@ -52,14 +56,17 @@ class ListRepository(Repository):
         cause = (sa.null() if wanted.cause is None else explicit_cause(self.tables)).label("explicit_cause")
         size = max(limit, CANDIDATES_MIN) if wanted.argument or wanted.cause else limit
         tasks: list[Task] = []
-        while len(tasks) < limit:
-            rows = self.fetch(ListedRow, self._page(wanted, newest, size, after).add_columns(cause))
-            for row in rows:
-                after = _as_listed_task(row)
-                is_wanted = _matches_cause_and_argument(wanted, row.explicit_cause, error_of(after), after.payload)
-                if is_wanted and wanted.function in (None, after.function):
-                    tasks.append(after)
-            if len(rows) < size:
+        for numbers in self._ranges(wanted, newest, after):
+            while len(tasks) < limit:
+                rows = self.fetch(ListedRow, self._page(wanted, numbers, newest, size, after).add_columns(cause))
+                for row in rows:
+                    after = _as_listed_task(row)
+                    is_wanted = _matches_cause_and_argument(wanted, row.explicit_cause, error_of(after), after.payload)
+                    if is_wanted and wanted.function in (None, after.function):
+                        tasks.append(after)
+                if len(rows) < size:
+                    break
+            if len(tasks) >= limit:
                 break
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
@@ -69,25 +76,29 @@ class ListRepository(Repository):
         To stay fast, counting stops at 10,001, so that result means "more than 10,000".
         """
         tasks = self.tables.tasks
-        inbox = self.tables.inbox
         journal = self.tables.journal
-        conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
+        conditions = _conditions(self.tables, wanted)
         if not with_retried:
             retry = sa.select(journal.c.number).where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
             conditions.append(
                 sa.case((tasks.c.state == states.DONE, None), else_=retry.limit(1).scalar_subquery()).is_(None)
             )
-        rows = sa.select(tasks.c.number).join_from(inbox, tasks, tasks.c.number == inbox.c.number).where(*conditions)
-        if wanted.cause is None and wanted.argument is None:
-            first = rows.limit(COUNTED_MAX + 1).subquery()
-            return int(self.execute(sa.select(sa.func.count()).select_from(first)).scalar_one())
-        return sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1))
+        count = 0
+        for numbers in self._ranges(wanted, newest=True, after=None):
+            rows = sa.select(tasks.c.number).where(numbers, *conditions)
+            if wanted.cause is None and wanted.argument is None:
+                first = rows.limit(COUNTED_MAX + 1 - count).subquery()
+                count += self.execute(sa.select(sa.func.count()).select_from(first)).scalar_one()
+            else:
+                count += sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1 - count))
+        return count
 
     def _matching_numbers(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
         """Yield the numbers of the tasks with the wanted failure cause and argument, which SQL alone cannot check."""
         tasks = self.tables.tasks
+        inbox = self.tables.inbox
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
-        payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
+        payload = sa.null() if wanted.argument is None else by_number(inbox.c.payload, inbox, tasks)
         rows = numbers.add_columns(explicit_cause(self.tables), tasks.c.last_error, reason, payload)
         rows = rows.order_by(tasks.c.number.desc()).limit(COUNTED_PAGE)
         page: Any = self.execute(rows).all()
@@ -103,22 +114,36 @@ class ListRepository(Repository):
         """Return how many tasks to list on a page, stopping once their payloads and results reach `bytes_max` bytes."""
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0
-        with self.execute(self._page(wanted, newest, limit, after).with_only_columns(size)) as sizes:
-            while total < bytes_max and (row := sizes.fetchone()) is not None:
-                count = count + 1
-                total = total + row[0]
+        for numbers in self._ranges(wanted, newest, after):
+            with self.execute(self._page(wanted, numbers, newest, limit, after).with_only_columns(size)) as sizes:
+                for row in sizes:
+                    count = count + 1
+                    total = total + row[0]
+                    if count == limit or total >= bytes_max:
+                        return count
         return count
 
-    def _page(self, wanted: TaskFilter, newest: bool, limit: int, after: Task | None) -> sa.Select[Any]:
-        tasks = self.tables.tasks
+    def _ranges(self, wanted: TaskFilter, newest: bool, after: Task | None) -> Iterator[sa.ColumnElement[bool]]:
+        number = None if after is None else self._number_of(after, newest)
+        return TimeRanges(self.unit).conditions(wanted, newest=newest, after=number)
+
+    def _number_of(self, task: Task, newest: bool) -> sa.ColumnElement[Any]:
         inbox = self.tables.inbox
-        conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
+        number = sa.select(inbox.c.number).where(inbox.c.task_id == task.task_id).scalar_subquery()
+        by_time = _number_by_time(self.tables.tasks, getattr(task, "received_at", None), newest=newest)
+        return sa.func.coalesce(number, by_time)
+
+    def _page(
+        self, wanted: TaskFilter, numbers: sa.ColumnElement[bool], newest: bool, limit: int, after: Task | None
+    ) -> sa.Select[Any]:
+        tasks = self.tables.tasks
+        conditions = [numbers, *_conditions(self.tables, wanted)]
         if after is not None:
-            last: Any = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
-            last = sa.func.coalesce(last, _number_by_time(tasks, getattr(after, "received_at", None), newest=newest))
+            last = self._number_of(after, newest)
             conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
         order = tasks.c.number.desc() if newest else tasks.c.number
-        return stored_tasks(self.tables).where(*conditions).order_by(order).limit(limit)
+        page = sa.select(tasks.c.number).where(*conditions).order_by(order).limit(limit).correlate(None)
+        return stored_tasks(self.tables).where(is_any(tasks.c.number, page.scalar_subquery())).order_by(order)
 
 
 def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
@@ -136,8 +161,18 @@ def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool)
     return first_by(sa.select(other.c.number - 1).where(other.c.received_at >= at), other.c.number).scalar_subquery()
 
 
+def _conditions(tables: Tables, wanted: TaskFilter) -> list[sa.ColumnElement[bool]]:
+    """Convert a task filter into SQL conditions on the tasks table."""
+    criteria = {name: value for name, value in wanted.arguments().items() if CRITERIA[name].rule is not TIME}
+    conditions = time_conditions(tables.tasks, wanted)
+    for name, value in criteria.items():
+        condition = _condition(tables, name, value)
+        conditions.append(by_number(condition, tables.inbox, tables.tasks) if name in IN_MESSAGE else condition)
+    return conditions
+
+
 def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
-    """Convert one field of a task filter into an SQL condition."""
+    """Convert one field of a task filter, other than a time, into an SQL condition."""
     tasks = tables.tasks
     inbox = tables.inbox
     condition: sa.ColumnElement[bool]
@@ -145,8 +180,9 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
         case "state":
             condition = has_state(tables, value)
         case "root":
-            number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
-            condition = (inbox.c.root == number) | (inbox.c.number == number)
+            root = sa.select(inbox.c.number).where(inbox.c.task_id == value).correlate(None)
+            chain = sa.union_all(root, sa.select(inbox.c.number).where(inbox.c.root == root.scalar_subquery()))
+            condition = is_any(tasks.c.number, chain.scalar_subquery())
         case "function" | "argument":
             member = f"{canonical_json(FUNCTION_KEY)}:{canonical_json(value)}"
             others = sa.func.replace(inbox.c.payload, member, "")
@@ -170,9 +206,6 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition |= _function_in(inbox.c.payload).regexp_match(in_name)
             if re.fullmatch("[0-9a-f]{8,}", value):
                 condition |= sa.func.substr(inbox.c.task_id, 1, len(value)) == value
-        case "since" | "until" | "ended_since" | "ended_until":
-            at = tasks.c.ended_at if name.startswith("ended") else tasks.c.received_at
-            condition = at >= value if name.endswith("since") else at < value
         case _:
             condition = (tasks if name in tasks.c else inbox).c[name] == value
     return condition
@@ -194,7 +227,7 @@ def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
 def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
     """Build a subquery for the reason why a task ended unsuccessfully, as JSON."""
     outbox = tables.outbox.alias("reasons")
-    return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
+    return by_number(outbox.c.result, outbox, tables.tasks)
 
 
 @cache
@@ -234,9 +267,8 @@ def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.Column
 
     It has false positives, so confirm each match with `has_argument()`.
     """
-    part = search_substring(wanted)
-    contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]
-    return contains[0] & sa.or_(*contains[1:])
+    parts = sorted(search_substrings(wanted))
+    return sa.or_(*(sa.func.replace(payload, part, "") != payload if part else sa.true() for part in parts))
 
 
 def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:

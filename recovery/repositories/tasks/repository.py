@@ -322,7 +322,9 @@ class TaskRepository(PublicRepository):
         return self._count(task_filter(**criteria), with_retried=bool(with_retried))
 
     def _count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
-        return self._units.read(lambda unit: ListRepository(unit).count(wanted, with_retried=with_retried))
+        return self._units.read(
+            lambda unit: ListRepository(unit).count(wanted, with_retried=with_retried), by_index=True
+        )
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Return whether any task in these queues is open."""
@@ -331,7 +333,7 @@ class TaskRepository(PublicRepository):
     def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         # This is a separate method so that `RemoteQueue` can reuse `tasks` with its own `_list`.
         return self._units.read(
-            lambda unit: ListRepository(unit).tasks(wanted, newest=newest, limit=limit, after=after)
+            lambda unit: ListRepository(unit).tasks(wanted, newest=newest, limit=limit, after=after), by_index=True
         )
 
     def _checked_or_refused(self, item: object) -> Finish | Verdict:
