@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import wraps
@@ -112,6 +112,13 @@ class FunctionRoutes:
     pause_all: bool | None = None
 
 
+def task_functions(routes: Iterable[Route | FunctionRoutes]) -> Iterator[tuple[Route, TaskFunction[..., ..., Any]]]:
+    """Yield each task function with its route, once for each of its names."""
+    for shared in routes:
+        if isinstance(shared, FunctionRoutes):
+            yield from ((route, route.function) for route in shared.routes.values() if route.function is not None)
+
+
 class TaskOptions(TypedDict, total=False):
     """The keyword options of `App.task`, for type checkers.
 
@@ -148,12 +155,9 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
     def __init__(self, routes: Mapping[str, Route | FunctionRoutes]) -> None:
         self._routes = routes
 
-    def _queues(self) -> list[FunctionRoutes]:
-        return [shared for shared in self._routes.values() if isinstance(shared, FunctionRoutes)]
-
     def __getitem__(self, name: str) -> TaskFunction[..., ..., Any]:
-        routes = (shared.routes[name] for shared in self._queues() if name in shared.routes)
-        functions = [route.function for route in routes if route.function is not None]
+        routes = (shared.routes.get(name) for shared in self._routes.values() if isinstance(shared, FunctionRoutes))
+        functions = [route.function for route in routes if route and route.function]
         if not functions:
             raise KeyError(name)
         if len(functions) > 1:
@@ -162,8 +166,7 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
         return functions[0]
 
     def __iter__(self) -> Iterator[str]:
-        functions = (route.function for shared in self._queues() for route in shared.routes.values())
-        return iter(dict.fromkeys(function.name for function in functions if function is not None))
+        return iter(dict.fromkeys(function.name for _, function in task_functions(self._routes.values())))
 
     def __len__(self) -> int:
         return len(list(iter(self)))
@@ -526,9 +529,8 @@ class App:
 
     def has_failure_hooks(self) -> bool:
         """Return whether the worker has to call any `on_failure` hook of the App or its task functions."""
-        queues = (shared for shared in self.routes.values() if isinstance(shared, FunctionRoutes))
-        functions = (route.function for shared in queues for route in shared.routes.values() if route.function)
-        return self.calls_failure_hooks and any([self.failure_hooks, *(task.failure_hooks for task in functions)])
+        own_hooks = (function.failure_hooks for _, function in task_functions(self.routes.values()))
+        return self.calls_failure_hooks and any([self.failure_hooks, *own_hooks])
 
     def failure_hooks_for(self, claim: Claim) -> list[Callable[..., Any]]:
         """Return the `on_failure` hooks for a claimed task. The task function's hooks come before the App's."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from recovery.app import FunctionRoutes, schedule_name
+from recovery.app import FunctionRoutes, schedule_name, task_functions
 from recovery.errors import Busy, InvalidEnvelope, Misconfigured, RecoveryError
 from recovery.model.schedules import checked_schedule
 from recovery.model.suggestions import suggested
@@ -46,10 +46,9 @@ class DeclaredSchedules:
         self._checked_at: float | None = None
         self._reported_orphans: set[str] = set()
         scheduled = {
-            route.function: (route.cron, route.missed, route.overlap)
-            for shared in functions
-            for route in shared.routes.values()
-            if route.cron is not None and route.function is not None
+            function: (route.cron, route.missed, route.overlap)
+            for route, function in task_functions(functions)
+            if route.cron is not None
         }
         if scheduled and queue.runtime.is_service:
             logger.warning(

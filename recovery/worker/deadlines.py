@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
-from recovery.app import FunctionRoutes, Route
+from recovery.app import FunctionRoutes, Route, task_functions
 from recovery.errors import Misconfigured
 from recovery.model.durations import span
-from recovery.model.functions import TaskFunction
 from recovery.model.intervals import Interval
-from recovery.model.options import EXPIRES_IN, KEEP_SECONDS_MIN, OPTIONS
+from recovery.model.options import EXPIRES_IN
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
 from recovery.storage.settings import DEFAULT_BACKOFF, Backoff, checked_backoff
@@ -29,7 +28,7 @@ IDLE_OPTIONS: Final = {
 def check_idle_options(routes: Sequence[Route | FunctionRoutes]) -> None:
     """Log one warning for each option that does not take effect in some task functions."""
     for option, warning in IDLE_OPTIONS.items():
-        names = sorted({function.name for route, function in _task_functions(routes) if option in route.idle_options})
+        names = sorted({function.name for route, function in task_functions(routes) if option in route.idle_options})
         if names:
             others = f" and {len(names) - 3} more" if names[3:] else ""
             warn_once(warning.format(names=", ".join(names[:3]) + others))
@@ -39,7 +38,7 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
     """Log a warning for each task function whose tasks would expire before all their retries could run."""
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
-    for route, function in _task_functions(routes):
+    for route, function in task_functions(routes):
         backoff = route.backoff or default
         if backoff == DEFAULT_BACKOFF and isinstance(route.cron, Interval) and not route.overlap:
             backoff = replace(backoff, cap=min(backoff.cap, route.cron.seconds))
@@ -62,18 +61,12 @@ def check_keep(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
     if queue.runtime.is_service:
         return
     retention_seconds = queue.settings.retention_seconds
-    for _, function in _task_functions(routes):
-        if OPTIONS["keep"].rule.check(function._defaults.get("keep") or KEEP_SECONDS_MIN, "keep") > retention_seconds:
+    for _, function in task_functions(routes):
+        if function._defaults.get("keep", 0) > retention_seconds:
             raise Misconfigured(
                 f"The keep of {function.name} is longer than this worker's retention, which is "
                 f"{span(retention_seconds)}. Lower keep, or raise --retention."
             )
-
-
-def _task_functions(routes: Sequence[Route | FunctionRoutes]) -> Iterator[tuple[Route, TaskFunction[..., ..., Any]]]:
-    for shared in routes:
-        if isinstance(shared, FunctionRoutes):
-            yield from ((route, route.function) for route in shared.routes.values() if route.function is not None)
 
 
 def _total_seconds(backoff: Backoff, wait_count: int) -> float:

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery import Queue, handlers
-from recovery.app import App, FunctionRoutes
+from recovery.app import App, task_functions
 from recovery.app_database import SessionFactory, engine_of, url_of_engine
 from recovery.cli.options import database_options, note_local_file, open_with_retry, redacted_url
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
@@ -254,10 +254,7 @@ class ServedApp:
     def _factories(self, app: App) -> list[SessionFactory]:
         """Return the SQLAlchemy session factories that this worker's task functions use."""
         served = (route for name, route in app.routes.items() if not self._queues or name in self._queues)
-        functions = (
-            function for route in served if isinstance(route, FunctionRoutes) for function in route.routes.values()
-        )
-        factories = (app.session if route.session is True else route.session for route in functions)
+        factories = (app.session if route.session is True else route.session for route, _ in task_functions(served))
         return list(dict.fromkeys(factory for factory in factories if callable(factory)))
 
     def _place_of(self, app: App) -> Place:
