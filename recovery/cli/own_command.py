@@ -17,6 +17,7 @@ from recovery.app import App
 from recovery.cli.app import load_command, main
 from recovery.cli.input.apps import imported_apps
 from recovery.errors import Misconfigured
+from recovery.model.carrying import context_without
 from recovery.storage.log import warn_once
 from recovery.storage.settings import HIDDEN
 from recovery.worker.pool.processes import Processes
@@ -64,11 +65,8 @@ def _close_connections() -> None:
 
 def _context_for_tasks(app: App) -> Context:
     """Copy the caller's context variables. Leave out those that tasks must not share, such as Flask's `g`."""
-    context = Context()
-    for variable, value in copy_context().items():
-        if not variable.name.startswith("flask.") and variable not in app.database.carry:
-            context.run(variable.set, value)
-    return context
+    of_flask = [variable for variable in copy_context() if variable.name.startswith("flask.")]
+    return context_without([*of_flask, *app.database.carry])
 
 
 def _warn_about_threads() -> None:
