@@ -47,13 +47,7 @@ def parse_duration(text: str, unit: str = "seconds") -> float:
 
 def is_ambiguous(text: str) -> bool:
     """Whether a text is a duration whose last number has no unit, such as `1h30`."""
-    return parse_span(text) is None and parse_span(text.rstrip("0123456789. ")) is not None
-
-
-def parse_span(text: str) -> float | None:
-    """Parse a duration such as `30s`, `5 min` or `1h30m` into seconds. Return None if the text is not a duration."""
-    seconds = exact_span(text)
-    return None if seconds is None else float(seconds)
+    return exact_span(text) is None and exact_span(text.rstrip("0123456789. ")) is not None
 
 
 def exact_span(text: str) -> Fraction | None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.durations import AMBIGUOUS, is_ambiguous, parse_span
+from recovery.model.durations import AMBIGUOUS, exact_span, is_ambiguous
 from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_seconds, checked_text, checked_time
 
 
@@ -84,8 +84,8 @@ def parse_time(text: str, name: str) -> float:
 
     The text can be an age such as `2h`, an ISO 8601 time (local time if it has no zone), or seconds since the epoch.
     """
-    if (age_seconds := parse_span(text)) is not None:
-        return time.time() - age_seconds
+    if (age_seconds := exact_span(text)) is not None:
+        return time.time() - float(age_seconds)
     if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is an age that lacks its unit.
         return float(text)
     with suppress(ValueError, OverflowError, OSError):
