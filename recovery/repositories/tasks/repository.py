@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from recovery.compat.deprecation import accepts_settle
@@ -195,9 +196,13 @@ class TaskRepository(PublicRepository):
         return self._cancel_key(checked_text(queue, "queue"), checked_text(key, "key"), by, why)
 
     def _cancel_task(self, task_id: str, by: Actor, why: str | None, *, chain: bool) -> bool:
-        if chain:
-            return self._cancel_chain(task_id, by, why)
-        return self._cancel(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why), by)
+        if not chain:
+            return self._cancel(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why), by)
+        cancel = partial(self._units.write, lambda unit: CancellationRepository(unit).cancel_chain(task_id, by, why))
+        cancelled = 0
+        while (count := cancel()) is not None:
+            cancelled += count
+        return cancelled > 0
 
     def _cancel_key(self, queue: str, key: str, by: Actor, why: str | None) -> bool:
         return self._cancel(lambda unit: CancellationRepository(unit).cancel_key(queue, key, by, why), by)
@@ -343,15 +348,6 @@ class TaskRepository(PublicRepository):
             return Finish(*checked_finish(*item, self.settings.result_bytes_max))
         except RecoveryError as error:
             return Verdict(getattr(item[0], "task_id", ""), None, error)
-
-    def _cancel_chain(self, task_id: str, by: Actor, why: str | None) -> bool:
-        def cancel(unit: Unit) -> int | None:
-            return CancellationRepository(unit).cancel_chain(task_id, by, why)
-
-        cancelled = 0
-        while (count := self._units.write(cancel)) is not None:
-            cancelled += count
-        return cancelled > 0
 
 
 def _finish(unit: Unit, items: Sequence[Finish | Verdict]) -> list[Verdict]:
