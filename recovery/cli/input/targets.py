@@ -14,7 +14,7 @@ from recovery.cli.options import open_with_retry
 from recovery.model.access.signing import checked_secret
 from recovery.model.validation import checked_text
 from recovery.remote.webhooks import WebhookReceiver
-from recovery.storage.settings import WEBHOOK_SECRET, is_service, webhook_secret
+from recovery.storage.settings import WEBHOOK_SECRET, is_service, secret_variable
 
 
 @dataclass
@@ -56,7 +56,7 @@ def checked_targets(
         name = checked_text(target.name, "recipient")
         if any(other.name == name and other.url != target.url for other in targets):
             raise UsageError("to", f"{name!r} has two receivers, and each would get only some replies. Name one.")
-        if (secret := secrets.get(name, secrets.get("", webhook_secret()))) is None:
+        if (secret := secrets.get(name, secrets.get("", secret_variable(WEBHOOK_SECRET)))) is None:
             raise UsageError(
                 "secret_file", f"The webhook for {name!r} needs a secret: use --secret-file or {WEBHOOK_SECRET}."
             )
