@@ -23,7 +23,7 @@ from recovery.cli.options import (
     Database,
     DatabaseOrService,
     Why,
-    duration,
+    duration_option,
     explain_or_exit,
     message_name,
 )
@@ -44,10 +44,8 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of mat
 FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
 ExpiresIn = Annotated[
     float | None,
-    typer.Option(
-        metavar="TIME",
-        parser=duration(),
-        help="Time until the retry expires, in seconds or like 30d.  [default: 7d, or as long as the original had]",
+    duration_option(
+        "Time until the retry expires, in seconds or like 30d.  [default: 7d, or as long as the original had]"
     ),
 ]
 NewBudget = Annotated[

@@ -20,7 +20,7 @@ from recovery.cli.options import (
     AsJson,
     DatabaseOrService,
     call_with_retry,
-    duration,
+    duration_option,
     explain_or_exit,
 )
 from recovery.cli.output.terminal import print_error
@@ -36,9 +36,7 @@ from recovery.storage.settings import WEEK_SECONDS
 NOTICE_SECONDS: Final = 3.0
 """The delay after which `recovery wait` prints why the task is still waiting."""
 SHOWN_FILES_MAX: Final = 10
-Timeout = Annotated[
-    float, typer.Option(metavar="TIME", parser=duration(), help="Stop waiting after this long, like 10m.")
-]
+Timeout = Annotated[float, duration_option("Stop waiting after this long, like 10m.")]
 
 
 def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:

@@ -19,7 +19,7 @@ from recovery.cli.options import (
     BudgetUsd,
     Database,
     Rate,
-    duration,
+    duration_option,
     open_database,
 )
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
@@ -61,10 +61,7 @@ Emit = Annotated[
         metavar="TEMPLATE", help="Emit an event with this name instead of creating a task, like 'paid:{data.order}'."
     ),
 ]
-ExpiresIn = Annotated[
-    float | None,
-    typer.Option(metavar="TIME", parser=duration(), help="Time until each task expires, like 30d.  [default: 7d]"),
-]
+ExpiresIn = Annotated[float | None, duration_option("Time until each task expires, like 30d.  [default: 7d]")]
 SecretFile = Annotated[
     str | None,
     typer.Option(metavar="FILE", help="Use the secret in this file instead of a random one. Required for Stripe."),
