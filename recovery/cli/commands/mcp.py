@@ -13,7 +13,7 @@ import typer
 from recovery import Queue
 from recovery.agents.mcp import Role, serve
 from recovery.agents.programs.supervisor import MARK
-from recovery.cli.options import TablePrefix, call_with_retry, in_schema, open_database
+from recovery.cli.options import TablePrefix, Targets, call_with_retry, in_schema, open_database
 from recovery.storage.settings import hide_urls, is_service, url_or_default
 
 START_SECONDS: Final = 6.0
@@ -21,10 +21,6 @@ START_SECONDS: Final = 6.0
 
 Principal = Annotated[
     str | None, typer.Option("--as", metavar="NAME", help="The agent's name. Not needed with a token.")
-]
-Targets = Annotated[
-    list[str] | None,
-    typer.Option("--to", metavar="QUEUE", help="Let the agent send tasks to this queue. Can be repeated."),
 ]
 QueueName = Annotated[
     str | None, typer.Option("--queue", metavar="NAME", help="Let the agent claim tasks from this queue.")

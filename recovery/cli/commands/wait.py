@@ -61,7 +61,8 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool)
         print(json.dumps(asdict(task)), flush=True)
     elif task.state == DONE:
         # Escape the result only on a terminal. In a pipe or a file it is data, and must not be changed.
-        print(escape_multiline(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
+        text = result_as_text(task.result)
+        print(escape_multiline(text) if sys.stdout.isatty() else text, flush=True)
         for remark in agent_remarks(task):
             print(remark, file=sys.stderr, flush=True)
     else:
@@ -96,11 +97,6 @@ def _file_lines(paths: object) -> Iterator[str]:
         yield from (f"  {one_line(str(path))}" for path in paths[:SHOWN_FILES_MAX])
         if len(paths) > SHOWN_FILES_MAX:
             yield "  and more"
-
-
-def result_text(task: Task) -> str:
-    """Format the result of a successful task as text."""
-    return result_as_text(task.result)
 
 
 def wait(

@@ -67,8 +67,10 @@ SecretFile = Annotated[
     typer.Option(metavar="FILE", help="Use the secret in this file instead of a random one. Required for Stripe."),
 ]
 Replace = Annotated[bool, typer.Option("--replace", help="If NAME exists, replace its options and keep its secret.")]
+SAME_NAMES: Final = ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title", "key", "emit")
+"""The arguments of `Queue.create_webhook` whose options have the same name."""
 WEBHOOK_ARGUMENTS: Final = {"events": "event", "fields": "field", "secret": "secret_file"} | {
-    name: name for name in ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title", "key", "emit")
+    name: name for name in SAME_NAMES
 }
 """Maps the arguments of `Queue.create_webhook` to the options that supply them, for error messages."""
 LABEL_CELLS: Final = 11
@@ -139,18 +141,7 @@ class WebhookOptions(Options):
 
     def _arguments(self) -> dict[str, Any]:
         filters = {"events": self.event or (), "fields": self.field or ()}
-        return {
-            "kind": self.kind,
-            "to": self.to,
-            "prompt": self.prompt,
-            "rate": self.rate,
-            "title": self.title,
-            "key": self.key,
-            "emit": self.emit,
-            "budget_usd": self.budget_usd,
-            "expires_in": self.expires_in,
-            **filters,
-        }
+        return {name: getattr(self, name) for name in SAME_NAMES} | filters
 
 
 @webhooks.command("list", cls=DatabaseCommand)
