@@ -16,15 +16,10 @@ class server_time(FunctionElement[float]):  # noqa: N801 - a SQL function
     inherit_cache = True
 
 
-@compiles(server_time, "postgresql")
-def _postgresql_time(*_: Any, **__: Any) -> str:
+@compiles(server_time)
+def _server_time(_element: Any, compiler: Any, **_options: Any) -> str:
     # now() is fixed at the start of the transaction, so it would accept a lease that expired during a lock wait.
-    return "date_part('epoch', clock_timestamp())"
-
-
-@compiles(server_time, "sqlite")
-def _sqlite_time(*_: Any, **__: Any) -> str:
-    return "NULL"
+    return "date_part('epoch', clock_timestamp())" if compiler.dialect.name == "postgresql" else "NULL"
 
 
 class json_values(FunctionElement[str]):  # noqa: N801 - a SQL function
@@ -37,14 +32,12 @@ class json_values(FunctionElement[str]):  # noqa: N801 - a SQL function
     inherit_cache = True
 
 
-@compiles(json_values, "postgresql")
-def _postgresql_values(element: Any, compiler: Any, **options: Any) -> str:
-    return f"json_array_elements_text(CAST({compiler.process(element.clauses, **options)} AS json))"
-
-
-@compiles(json_values, "sqlite")
-def _sqlite_values(element: Any, compiler: Any, **options: Any) -> str:
-    return f"json_each({compiler.process(element.clauses, **options)})"
+@compiles(json_values)
+def _json_values(element: Any, compiler: Any, **options: Any) -> str:
+    array = compiler.process(element.clauses, **options)
+    if compiler.dialect.name == "postgresql":
+        return f"json_array_elements_text(CAST({array} AS json))"
+    return f"json_each({array})"
 
 
 class byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
