@@ -1,11 +1,13 @@
-"""The folder in which recovery keeps a user's files, such as the default database."""
+"""The folder in which recovery keeps a user's files, such as the default database, and locks on files."""
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
 import tempfile
 from pathlib import Path
+from typing import IO, Any
 
 from recovery.errors import Misconfigured
 
@@ -36,3 +38,12 @@ def make_data_folder(name: str = "") -> Path:
             f"Cannot write to {folder}: {error.strerror}. Set {variable} to a folder that this user can write to."
         ) from error
     return folder
+
+
+def try_to_lock(file: IO[Any]) -> bool:
+    """Take the exclusive lock on an open file without waiting, and return whether that succeeded."""
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

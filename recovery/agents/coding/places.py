@@ -28,7 +28,7 @@ from recovery.model.fields import as_title
 from recovery.model.labels import asked_text, label
 from recovery.model.messages import Claim
 from recovery.storage.disk import remove_folder, sync_file_systems, write_synced
-from recovery.storage.folders import data_folder, make_data_folder
+from recovery.storage.folders import data_folder, make_data_folder, try_to_lock
 from recovery.worker.loop import logger
 
 AGENT_SETTINGS: Final = (".claude/settings.json", ".codex/config.toml")
@@ -430,12 +430,12 @@ def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
     """Wait until a working folder is free, then keep other tasks out of it during the `with` block."""
 
     def try_reserve() -> bool:
-        if not _try_lock(reservation):
+        if not try_to_lock(reservation):
             return False
         with _lock_file(lock_of(place)) as lock:
             # A run whose worker has died still holds the folder's lock. In that case, only the attempt that takes over
             # the run gets the reservation.
-            if _try_lock(lock) or (earlier_run is not None and is_locked(earlier_run)):
+            if try_to_lock(lock) or (earlier_run is not None and is_locked(earlier_run)):
                 return True
         fcntl.flock(reservation, fcntl.LOCK_UN)
         return False
@@ -458,14 +458,6 @@ def _lock_file(path: Path) -> Iterator[IO[str]]:
             fcntl.flock(file, fcntl.LOCK_UN)
 
 
-def _try_lock(file: IO[str]) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
 @contextmanager
 def locked(repository: Path, worktree_name: str = "") -> Iterator[None]:
     """Lock a git repository against other workers. If `worktree_name` is given, lock only that worktree.
@@ -473,7 +465,7 @@ def locked(repository: Path, worktree_name: str = "") -> Iterator[None]:
     Hold the repository's lock while adding or removing a worktree: git commands fail if they meet a half-made one.
     """
     with _lock_file(make_data_folder(WORKTREES) / f"{folder_key(repository)}{worktree_name}.lock") as lock:
-        wait_until(lambda: _try_lock(lock), math.inf)
+        wait_until(lambda: try_to_lock(lock), math.inf)
         yield
 
 
