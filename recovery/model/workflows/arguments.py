@@ -15,6 +15,7 @@ from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.canonical import canonical_json, content_hash
 from recovery.model.encoding.comparison import field_names
 from recovery.model.encoding.conversion import Conversion
+from recovery.model.encoding.values import as_json
 from recovery.model.functions import task_function_name
 from recovery.model.messages import Claim
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, KEY_BYTES_MAX, encoded_json
@@ -132,11 +133,6 @@ class CallTarget:
         if not is_complete(hashed):
             return [*map(id, self.arguments), *map(id, self.implicit_inputs)]
         return [] if self.is_owner_hashed else list(map(id, self.implicit_inputs))
-
-
-def as_json(value: object, field: str) -> Any:
-    """Convert the models, dates, UUIDs, sets and tuples in a value to JSON values."""
-    return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
 
 
 def type_name(value: object) -> str:
