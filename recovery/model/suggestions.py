@@ -22,10 +22,9 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
     `command` is trusted, and is not quoted. An option that is True becomes a flag; None and False are omitted. For
     example, `suggested("list", state="failed", queue="a b")` returns `recovery list --state failed --queue 'a b'`.
     """
+    options |= {name: value for name, value in _database[-1].items() if name not in options}
     flags = []
-    for name, value in (
-        options | {name: value for name, value in _database[-1].items() if name not in options}
-    ).items():
+    for name, value in options.items():
         flag = "--" + name.replace("_", "-")
         if isinstance(value, str):
             flags += [flag, quoted(value)]

@@ -108,9 +108,8 @@ class ScheduleRepository(Repository):
         A schedule is included only if it has skipped at least `skips_min` runs, spanning at least two minutes.
         """
         table = self.tables.schedules
-        candidates = (
-            select_schedules(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
-        )
+        is_candidate = (table.c.paused.is_(None), table.c.skipped >= skips_min)
+        candidates = select_schedules(table).where(*is_candidate).order_by(table.c.name)
         blocked = []
         for row in self.fetch(ScheduleRow, candidates):
             since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]

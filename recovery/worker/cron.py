@@ -140,9 +140,8 @@ class DeclaredSchedules:
             if name in self._own_names or name in self._reported_orphans or is_live(row, stored.now):
                 continue
             function = name.removeprefix(schedule_name(row.queue, ""))
-            if function != name and any(
-                row.queue in shared.queues or function in shared.routes for shared in self._functions
-            ):
+            is_served = any(row.queue in shared.queues or function in shared.routes for shared in self._functions)
+            if function != name and is_served:
                 self._reported_orphans.add(name)
                 logger.warning(
                     "The schedule %r calls a function that this worker does not have in that queue. If the function "

@@ -231,9 +231,8 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
     with ProgressBar() as bar:
         for at in range(0, len(task_ids), RETRY_BATCH):
             bar.update(f"{at:,} of {len(task_ids):,} checked", at, len(task_ids))
-            for task_id, warnings in queue.retry_warnings(
-                task_ids[at : at + RETRY_BATCH], from_start=from_start
-            ).items():
+            batch = task_ids[at : at + RETRY_BATCH]
+            for task_id, warnings in queue.retry_warnings(batch, from_start=from_start).items():
                 bar.print([wrapped(f"Warning: For {names[task_id]}, {text}.") for text in warnings], sys.stderr)
                 has_warned = True
     return has_warned

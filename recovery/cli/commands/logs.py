@@ -120,9 +120,8 @@ def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
             printer.remark(f"Ended: {explanation.ending}")
             return int(explanation.task.state != DONE)
         # Between two polls, a suspended task can resume and then suspend again for a different reason.
-        if explanation.task.state not in (state, RUNNING) or (
-            explanation.task.state == SUSPENDED and explanation.next != last_next
-        ):
+        waits_for_something_else = explanation.task.state == SUSPENDED and explanation.next != last_next
+        if explanation.task.state not in (state, RUNNING) or waits_for_something_else:
             print_wait_reason(explanation, printer)
         state = explanation.task.state
         last_next = explanation.next

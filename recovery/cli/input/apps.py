@@ -172,9 +172,8 @@ class ServedApp:
         if queue.runtime.is_service:  # A client cannot find out which database a service uses.
             return
         for url in self._session_urls:
-            if url != served_url and _is_different_database(
-                url, queue, if_unknown=False
-            ):  # The first task checks them again.
+            # The first task checks them again.
+            if url != served_url and _is_different_database(url, queue, if_unknown=False):
                 yield (
                     f"The App's sessions are on another database ({redacted_url(url)}) than this worker "
                     f"({redacted_url(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"

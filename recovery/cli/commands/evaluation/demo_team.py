@@ -63,9 +63,8 @@ def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitS
         migrate(url)
     with Queue.open(url, table_prefix=table_prefix, principal=PERSON) as queue:
         queue.send("plan", {"prompt": "Add coupons to the shop"}, message_id=f"add-coupons-{secrets.token_hex(2)}")
-    stack.enter_context(
-        chdir(".")
-    )  # Restore the working directory afterwards, because `load_team_and_chdir` changes it.
+    # Restore the working directory afterwards, because `load_team_and_chdir` changes it.
+    stack.enter_context(chdir("."))
     team = load_team_and_chdir(str(file), {"url": url, "table-prefix": table_prefix, "port": port or free_port()})
     questions = suggested("questions", **database_options(team.url, table_prefix))
     print(INTRODUCTION.format(file=file, questions=questions), flush=True)
