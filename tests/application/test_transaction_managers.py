@@ -83,6 +83,7 @@ def test_9_4_a_listener_of_the_session_costs_no_statement_and_no_flush(queue, en
         with session:
             session.add(Note(id=1))
             inside = queue.on(session)
+            inside.receive(envelope("first"), AUTH)  # It reads the backlog limits.
             statements.clear()
             inside.receive(envelope(), AUTH)
             count = len(statements)
@@ -93,4 +94,4 @@ def test_9_4_a_listener_of_the_session_costs_no_statement_and_no_flush(queue, en
     watched = Session(engine)
     sa.event.listen(watched, "do_orm_execute", restrict)
     assert count_statements(watched) == count_statements(Session(engine))
-    assert writes == [True, False]
+    assert writes == [True, True, False]

@@ -19,6 +19,11 @@ from tests.plugins.service import ApiInThread
 
 
 @pytest.fixture
+def backlog_limits_read_once():
+    """Here, senders read the limits as often as they do for users."""
+
+
+@pytest.fixture
 def shop(open_queue):
     return open_queue(principal="shop")
 

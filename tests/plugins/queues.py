@@ -182,3 +182,9 @@ def check_callers_transaction(queue, engine, unchanged):
     with engine.begin() as connection:
         work(connection)
     assert (queue.counts().ended["done"], queue.counts().delivery["sent"]) == (1, 1)
+
+
+@pytest.fixture(autouse=True)
+def backlog_limits_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sender reads the backlog limits once a second, which would make the counts of statements depend on timing."""
+    monkeypatch.setattr("recovery.repositories.backlog_limits.VALID_SECONDS", 1e9)

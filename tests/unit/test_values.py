@@ -67,6 +67,7 @@ ERRORS: list[Exception] = [
     FENCED,
     InvalidEnvelope("too long.", field="owner", limit=128),
     PayloadCollision("m-1"),
+    recovery.QueueFull("mail", 10, 10),
     NotFound("m-1", ["t", "u"]),
     BatchFailed([Ack("stored", "t", duplicate=False)], 1, FENCED),
     recovery.Later(30),
