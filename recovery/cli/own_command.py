@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import URL, Engine, QueuePool
 from sqlalchemy.orm import Session
 
-from recovery.app import App
+from recovery.app.application import App
 from recovery.cli.app import load_command, main
 from recovery.cli.input.apps import imported_apps
 from recovery.errors import Misconfigured

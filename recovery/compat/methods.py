@@ -9,21 +9,18 @@ from recovery.compat.deprecation import deprecated, warn
 from recovery.compat.settings import Kind
 from recovery.errors import Fenced, InvalidEnvelope
 from recovery.model.encoding.canonical import REPLY_PREFIX
-from recovery.model.inputs.claims import Finish, checked_finish
+from recovery.model.inputs.finishes import Finish, checked_finish
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
-from recovery.repositories import (
-    ClaimRepository,
-    EndingRepository,
-    OutboxRepository,
-    ReplyRepository,
-    TaskRepository,
-    Unit,
-)
-from recovery.repositories.arguments import limited
-from recovery.repositories.public import Units
-from recovery.repositories.tasks.endings import report_finish
-from recovery.storage.transactions import Savepoints, Transactions, Work
+from recovery.repositories import OutboxRepository, TaskRepository
+from recovery.repositories.sql.delivery.replies import ReplyRepository
+from recovery.repositories.sql.method_arguments import limited
+from recovery.repositories.sql.public import Units
+from recovery.repositories.sql.tasks.claims import ClaimRepository
+from recovery.repositories.sql.tasks.finishing import EndingRepository, report_finish
+from recovery.repositories.sql.unit import Unit
+from recovery.storage.callers.savepoints import Savepoints
+from recovery.storage.transactions import Transactions, Work
 
 R = TypeVar("R")
 

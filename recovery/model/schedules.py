@@ -9,7 +9,7 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.fields import one_of
-from recovery.model.inputs.messages import Limits, listed_message
+from recovery.model.inputs.new_messages import Limits, listed_message
 from recovery.model.intervals import Times
 from recovery.model.messages import Message
 from recovery.model.validation import checked_text

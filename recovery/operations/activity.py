@@ -9,10 +9,10 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.operations.sampling import Sampler, complete_sample, is_work
-from recovery.repositories import Unit
-from recovery.repositories.base import Repository
-from recovery.repositories.tasks.put_off import waiting_since
-from recovery.repositories.tasks.time_ranges import number_range
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.retries.put_off import waiting_since
+from recovery.repositories.sql.tasks.time_ranges import number_range
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.sql import rounded_down
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state

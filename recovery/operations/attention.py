@@ -34,19 +34,21 @@ from recovery.operations.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.failure_groups import FailureGroups
 from recovery.operations.listing import list_queues
 from recovery.operations.long_runs import LongRuns
-from recovery.operations.workload import WorkloadRepository
-from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
-from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
-from recovery.repositories.base import Repository
-from recovery.repositories.declarations import DeclarationRepository, is_live
-from recovery.repositories.deleted_runs import DeletedRunRepository
-from recovery.repositories.entries import RESOLVE, RETRY, last_failed_at
-from recovery.repositories.keys import blocked_tasks
-from recovery.repositories.schedules import ScheduleTimeRow
-from recovery.repositories.tasks.lists import function_name, has_state
-from recovery.repositories.tasks.put_off import is_put_off, of_last_attempt
-from recovery.repositories.workflows.notices import of_notice
-from recovery.repositories.workflows.questions import is_open_question
+from recovery.operations.workload_statistics import WorkloadRepository
+from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX, WebhookRepository
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.delivery.notices import of_notice
+from recovery.repositories.sql.delivery.replies import ReplyRepository
+from recovery.repositories.sql.entries import RESOLVE, RETRY, last_failed_at
+from recovery.repositories.sql.messages.keys import blocked_tasks
+from recovery.repositories.sql.retention.deleted_runs import DeletedRunRepository
+from recovery.repositories.sql.retries.put_off import is_put_off, of_last_attempt
+from recovery.repositories.sql.schedules.declarations import DeclarationRepository, is_live
+from recovery.repositories.sql.schedules.stored_schedules import ScheduleRepository, ScheduleTimeRow
+from recovery.repositories.sql.tasks.lists import function_name, has_state
+from recovery.repositories.sql.tasks.workers import WorkerRepository
+from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.schema import WARNING, in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
 

@@ -22,13 +22,13 @@ from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
 from recovery.operations.sampling import Sample, complete_sample, is_work
-from recovery.operations.workload import MINUTE, WorkloadRepository
-from recovery.repositories.base import Repository, cached_alias, first_by
-from recovery.repositories.deleted_runs import DROPPED, DeletedRunRepository
-from recovery.repositories.entries import TASK, Kind
-from recovery.repositories.keys import SEPARATOR
-from recovery.repositories.tasks.lists import function_name
-from recovery.repositories.tasks.put_off import waiting_since
+from recovery.operations.workload_statistics import MINUTE, WorkloadRepository
+from recovery.repositories.sql.common import Repository, cached_alias, first_by
+from recovery.repositories.sql.entries import TASK, Kind
+from recovery.repositories.sql.messages.keys import SEPARATOR
+from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunRepository
+from recovery.repositories.sql.retries.put_off import waiting_since
+from recovery.repositories.sql.tasks.lists import function_name
 from recovery.storage.backends.sql import is_same, rounded_down
 from recovery.storage.schema import in_state
 

@@ -15,10 +15,11 @@ from recovery.model import states
 from recovery.model.overview import QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
-from recovery.repositories import CallerRepository, Unit
-from recovery.repositories.base import joined_by_number
-from recovery.repositories.early_deletion import EarlyDeletionRepository
-from recovery.repositories.tasks.queries import UNREADABLE, decoded
+from recovery.repositories.sql.common import joined_by_number
+from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRepository
+from recovery.repositories.sql.tasks.queries import UNREADABLE, decoded
+from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.workflows.callers import CallerRepository
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.backends.sqlite.checkpoints import can_lose_commits

@@ -15,8 +15,8 @@ import sqlalchemy as sa
 from recovery.errors import Busy, CommitUnknown, InvalidEnvelope, ReadOnly, RecoveryError, StatementFailed, Unavailable
 from recovery.model.intervals import is_interval, stored_times
 from recovery.model.messages import Ack
-from recovery.repositories import ScheduleRepository, Unit
-from recovery.repositories.schedules import ScheduleTimeRow
+from recovery.repositories.sql.schedules.stored_schedules import ScheduleRepository, ScheduleTimeRow
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions

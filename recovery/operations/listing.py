@@ -14,9 +14,12 @@ from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.repositories import LimitRepository, ListRepository, Unit, WorkerRepository
-from recovery.repositories.base import Repository
-from recovery.repositories.tasks.put_off import waiting_since
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.limits.start_limits import LimitRepository
+from recovery.repositories.sql.retries.put_off import waiting_since
+from recovery.repositories.sql.tasks.lists import ListRepository
+from recovery.repositories.sql.tasks.workers import WorkerRepository
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 from recovery.storage.settings import Settings

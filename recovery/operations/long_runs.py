@@ -14,9 +14,9 @@ from recovery.model.durations import ago, span
 from recovery.model.messages import Task
 from recovery.model.overview import EXAMPLES_MAX, Concern
 from recovery.model.suggestions import suggested
-from recovery.operations.workload import HOUR, Runs, WorkloadRepository
-from recovery.repositories.base import Repository
-from recovery.repositories.tasks.lists import function_name, has_state
+from recovery.operations.workload_statistics import HOUR, Runs, WorkloadRepository
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.tasks.lists import function_name, has_state
 from recovery.storage.schema import is_running
 
 LONG_SECONDS_MIN: Final = 60

@@ -16,9 +16,9 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
-from recovery.repositories.base import Repository, cached_alias, first_by
-from recovery.repositories.entries import first_claimed_at, is_failed_attempt
-from recovery.repositories.tasks.put_off import waiting_since
+from recovery.repositories.sql.common import Repository, cached_alias, first_by
+from recovery.repositories.sql.entries import first_claimed_at, is_failed_attempt
+from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values, rounded_down
 from recovery.storage.schema import Tables, in_state
 

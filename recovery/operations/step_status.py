@@ -18,10 +18,10 @@ from recovery.model.messages import function_of
 from recovery.model.secrets import MASK, SECRET_NAME, masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
-from recovery.repositories.base import Repository
-from recovery.repositories.tasks.queries import decoded
-from recovery.repositories.tasks.retry_plans import RetryPlan
-from recovery.repositories.workflows.step_calls import TEXT_CHARACTERS, StepCallRow, step_rows
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.retries.retry_plans import RetryPlan
+from recovery.repositories.sql.tasks.queries import decoded
+from recovery.repositories.sql.workflows.step_calls import TEXT_CHARACTERS, StepCallRow, step_rows
 
 CALLS_SHOWN_MAX: Final = 5
 VALUE_SHOWN_CHARACTERS: Final = 60

@@ -12,8 +12,8 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.operations.sampling import Sampler
-from recovery.repositories import Unit
-from recovery.repositories.tasks.time_ranges import number_range
+from recovery.repositories.sql.tasks.time_ranges import number_range
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
 

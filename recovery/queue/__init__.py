@@ -9,7 +9,7 @@ from recovery.queue.queue import (
     database_runtime,
     pauses,
 )
-from recovery.repositories.public import ROW_LOCK_SECONDS
+from recovery.repositories.sql.public import ROW_LOCK_SECONDS
 
 LOOK_SECONDS = POLL_SECONDS  # An alias for the name that earlier releases used.
 

@@ -16,7 +16,7 @@ from urllib3.util import Url, parse_url
 
 from recovery.errors import InvalidEnvelope, Misconfigured, RecoveryError, Unauthorized, Unavailable
 from recovery.model.access.signing import checked_secret
-from recovery.model.inputs.messages import STORED
+from recovery.model.inputs.new_messages import STORED
 from recovery.model.messages import Duration, Receipt
 from recovery.model.validation import checked_seconds
 from recovery.queue.delivery import NotAccepted

@@ -1,31 +1,21 @@
-"""Receipts, which record the replies that a receiver has processed.
-
-A receipt is stored in the same transaction as the reply's effect, so that each reply takes effect once.
-"""
+"""`ReceiptRepository`, the public API that makes each reply take effect once."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, SchemaMismatch, StatementFailed
-from recovery.model.encoding.canonical import content_hash
+from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.model.messages import Receipt
-from recovery.model.validation import checked_text, is_storable, is_text_key
-from recovery.repositories.base import Repository
-from recovery.repositories.public import PublicRepository
+from recovery.repositories.sql.delivery.effects import (
+    Apply,
+    EffectRepository,
+)
+from recovery.repositories.sql.public import PublicRepository
 from recovery.storage import backends
-from recovery.storage.clock import NOW
-from recovery.storage.execution_options import set_plain_options
-
-Apply = Callable[[sa.Connection, str, str], object]
-"""The receiver's callback `apply(connection, reply_id, payload)`, which runs in the receipt's transaction."""
-
-STORED: Final = "stored"
-REPLY_BYTES_MAX: Final = 64 * 1024 * 1024 + 4096
+from recovery.storage.callers.execution_options import set_plain_options
 
 
 class ReceiptRepository(PublicRepository):
@@ -55,58 +45,6 @@ class ReceiptRepository(PublicRepository):
         return self._units.read(lambda unit: EffectRepository(unit).effect_count())
 
 
-class EffectRepository(Repository):
-    """Stores a receipt for each incoming reply, so that the application processes each reply only once."""
-
-    def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
-        """Store the receipt of a reply, and run the application's callback for it. For a duplicate, do nothing."""
-        checked_text(reply_id, "reply_id")
-        _check_payload(payload)
-        receipts = self.tables.receipts
-        row = {"reply_id": reply_id, "content_hash": content_hash(payload), "payload": payload}
-        insert = self.backend.insert_new(receipts, "reply_id").values(**row, received_at=NOW)
-        if self.execute(insert.returning(receipts.c.reply_id)).first() is None:
-            self._check_same(reply_id, row["content_hash"])
-            return Receipt(STORED, reply_id, duplicate=True)
-        if apply is not None:
-            _refuse_awaitable(apply(self.connection, reply_id, payload))
-            self._check_same(reply_id, row["content_hash"])  # The receipt is gone if `apply` has rolled back.
-        return Receipt(STORED, reply_id, duplicate=False)
-
-    def _check_same(self, reply_id: str, content_hash: str) -> None:
-        receipts = self.tables.receipts
-        # Lock the row, because the response to a duplicate must be durable too. PostgreSQL waits for a synchronous
-        # standby only if the transaction locked or wrote a row.
-        stored = sa.select(receipts.c.content_hash).where(receipts.c.reply_id == reply_id)
-        with self.unit.preferring_indexes():
-            stored_hash = self.connection.execute(stored.with_for_update(read=True, key_share=True)).scalar()
-        if stored_hash is None:
-            raise StatementFailed("The receipt is gone, perhaps because `apply` rolled back. Deliver the reply again.")
-        if stored_hash != content_hash:
-            raise PayloadCollision(reply_id, "A reply never changes, so check where this one came from.")
-
-    def seen(self, reply_id: str) -> bool:
-        """Return whether a receipt is stored for this reply."""
-        receipts = self.tables.receipts
-        stored = sa.select(receipts.c.reply_id).where(receipts.c.reply_id == reply_id)
-        return is_text_key(reply_id) and self.connection.execute(stored).first() is not None
-
-    def effect_count(self) -> int:
-        """Return the number of stored receipts. Each receipt records that one reply was accepted."""
-        return self.connection.execute(sa.select(sa.func.count()).select_from(self.tables.receipts)).scalar_one()
-
-
-def _check_payload(payload: object) -> None:
-    if type(payload) is not str:
-        raise InvalidEnvelope("payload must be the text of the reply.", field="payload")
-    if len(payload) > REPLY_BYTES_MAX:
-        raise InvalidEnvelope(
-            f"payload must have at most {REPLY_BYTES_MAX} bytes.", field="payload", limit=REPLY_BYTES_MAX
-        )
-    if not is_storable(payload):
-        raise InvalidEnvelope("payload must not contain NUL or lone surrogates.", field="payload")
-
-
 def check_apply(apply: object) -> None:
     """Raise Misconfigured unless the callback for replies is a synchronous function or None."""
     if apply is not None and (not callable(apply) or inspect.iscoroutinefunction(apply)):
@@ -134,10 +72,3 @@ def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
             set_plain_options(connection)  # `apply` may have streamed rows.
 
     return call
-
-
-def _refuse_awaitable(result: object) -> None:
-    if inspect.isawaitable(result):
-        if inspect.iscoroutine(result):
-            result.close()
-        raise Misconfigured("apply must be a plain function. It returned an awaitable, so nothing was done.")

@@ -13,19 +13,20 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import sqlalchemy as sa
 
-from recovery.app import App
-from recovery.app_database import sending_to
+from recovery.app.application import App
+from recovery.app.database_choice import sending_to
 from recovery.errors import Misconfigured
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
 from recovery.queue.queue import database_runtime
 from recovery.queue.waking import Watches
 from recovery.storage.backends import backend_of
+from recovery.storage.callers.savepoints import Savepoints
 from recovery.storage.clock import ManualClock
 from recovery.storage.database import check_schema, stored_revision
 from recovery.storage.migrate import migrate
 from recovery.storage.settings import Settings
-from recovery.storage.transactions import Savepoints, StandIn, Work
+from recovery.storage.transactions import StandIn, Work
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine

@@ -16,8 +16,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from recovery.app import App
-from recovery.app_database import sending_to
+from recovery.app.application import App
+from recovery.app.database_choice import sending_to
 from recovery.errors import NotFound
 from recovery.handlers import Handler
 from recovery.model import states
@@ -26,7 +26,8 @@ from recovery.model.messages import Claim, Payload, Task
 from recovery.queue import PrincipalMethods, Queue, database_runtime
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
-from recovery.repositories import LimitRepository, Unit
+from recovery.repositories.sql.limits.start_limits import LimitRepository
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
 from recovery.testing.redirecting import is_redirected

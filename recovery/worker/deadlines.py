@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from recovery.app import FunctionRoutes, Route, task_functions
+from recovery.app.application import FunctionRoutes, Route, task_functions
 from recovery.errors import Misconfigured
 from recovery.model.durations import span
 from recovery.model.intervals import Interval

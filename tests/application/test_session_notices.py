@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
 from recovery import App, InboxRepository
-from recovery.storage.backends.postgresql import notices
+from recovery.storage.backends.postgresql import notify
 from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 
@@ -25,17 +25,17 @@ def queue(open_queue):
 @pytest.fixture
 def count_notices(database_url, monkeypatch):
     """Returns how many notices have arrived since the last call."""
-    monkeypatch.setattr("recovery.storage.backends.postgresql.notices.NOTICES_MAX", 1000)
+    monkeypatch.setattr("recovery.storage.backends.postgresql.notify.NOTICES_MAX", 1000)
     notices = []
 
     def count():
         listener.execute("NOTIFY recovery")  # It arrives after all others.
         arrived = len(notices) - 1
-        notices.clear()
+        notify.clear()
         return arrived
 
     with psycopg.connect(database_url, autocommit=True) as listener:
-        listener.add_notify_handler(notices.append)
+        listener.add_notify_handler(notify.append)
         listener.execute("LISTEN recovery")
         yield count
 
@@ -122,8 +122,8 @@ def test_9_12_an_engine_that_prepares_every_statement(queue, database_url, count
 
 @each_driver
 def test_9_12_a_notice_that_times_out_on_its_lock_keeps_the_connection(queue, database_url, monkeypatch, driver):
-    timing_out = f"{notices.CHANNEL}; DO $$ BEGIN RAISE lock_not_available; END $$; NOTIFY {notices.CHANNEL}"
-    monkeypatch.setattr(notices, "CHANNEL", timing_out)
+    timing_out = f"{notify.CHANNEL}; DO $$ BEGIN RAISE lock_not_available; END $$; NOTIFY {notify.CHANNEL}"
+    monkeypatch.setattr(notify, "CHANNEL", timing_out)
 
     def scenario(session):
         process_ids = set()
@@ -168,7 +168,7 @@ def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_ur
     def scenario(session):
         queue.on(session).send("mail", {})
         with monkeypatch.context() as patch:
-            patch.setattr("recovery.storage.backends.postgresql.notices._run_in_autocommit", interrupt)
+            patch.setattr("recovery.storage.backends.postgresql.notify._run_in_autocommit", interrupt)
             with pytest.raises(kind):
                 session.commit()
         session.rollback()

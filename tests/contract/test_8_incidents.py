@@ -26,7 +26,7 @@ from recovery.handlers import Failed, Permanent, Retry
 from recovery.model.exchange import Action, Declined, Exchange, Update
 from recovery.model.failures import cause_of
 from recovery.model.logs import Log
-from recovery.operations import failure_groups, workload
+from recovery.operations import failure_groups, workload_statistics
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.service import ApiInThread
@@ -162,7 +162,7 @@ def test_8_2_a_list_has_arguments_and_says_how_many_match(queue, clock, run, mon
     fail(queue, clock, 5, MISSING)
     listed = run("recovery list --error vat --limit 2")
     assert all(text in listed for text in ("invoice(order=4)", "invoice(order=3)", "5 tasks match."))
-    monkeypatch.setattr("recovery.repositories.tasks.lists.COUNTED_MAX", 2)
+    monkeypatch.setattr("recovery.repositories.sql.tasks.lists.COUNTED_MAX", 2)
     assert queue.count_tasks() == queue.count_tasks(cause="KeyError at billing.py:12") == 3
 
 
@@ -224,7 +224,7 @@ def test_8_18_the_workload(queue, clock):
 
 
 def test_8_18_the_endings_at_the_start_of_a_long_backlog_are_exact(queue, clock, monkeypatch):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 20)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 20)
     send(queue, 300)
     clock.advance(120)
     finish(queue, clock, 5)
@@ -331,13 +331,13 @@ def test_8_19_a_sample_is_fair_to_each_of_three_tasks_of_an_order(queue, monkeyp
 
 
 def test_8_18_duplicates_do_not_change_the_counts(queue, monkeypatch):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 120)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 120)
     feed = [Message("feed", {}, message_id=f"item {number}") for number in range(100)]
     for _ in range(20):
         queue.send_all(feed)
         queue.send("mail", {})
     assert queue.workload().queues == (QueueFlow("feed", 100, 0), QueueFlow("mail", 20, 0))
-    monkeypatch.setattr(workload, "EXACT_TASKS", 5)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 5)
     feed_flow, mail_flow = queue.workload().queues
     assert feed_flow.is_estimate
     assert mail_flow.arrived == pytest.approx(20, abs=8)
@@ -411,7 +411,7 @@ def test_8_19_each_constraint_and_each_wrapped_error_has_its_own_group(queue):
 @pytest.mark.slow
 @pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(100, 1, []), (0, 6, ["falling_behind"])])
 def test_8_14_a_slow_queue_beside_a_busy_one(queue, clock, monkeypatch, backlog, arrivals, kinds):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 20)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 20)
     send(queue, backlog)
     for tick in range(20):
         send(queue, arrivals)
@@ -793,8 +793,8 @@ def test_8_14_one_slow_task_is_no_forecast_for_a_week(queue, clock):
 
 
 def test_8_18_the_newest_tasks_do_not_decide_the_median(queue, clock, monkeypatch):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 100)
-    monkeypatch.setattr(workload, "SAMPLES", 20)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 100)
+    monkeypatch.setattr(workload_statistics, "SAMPLES", 20)
     for count, seconds in ((600, 30), (120, 0)):
         send(queue, count)
         claims = queue.claim_batch("w", count)

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from recovery import App, InvalidEnvelope, ManualClock, Message, NotFound, Queue, WorkerSlots, report_cost
 from recovery.cli.app import app as command_line
 from recovery.operations import maintenance
-from recovery.repositories import retention
+from recovery.repositories.sql.retention import purging
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread
 
@@ -307,7 +307,7 @@ def test_8_22_a_workflow_with_a_warning_stays(queue, clock, stored_after):
 
 def test_8_22_a_long_purge_goes_on_deleting_early(queue, clock, monkeypatch):
     monkeypatch.setattr(maintenance, "EARLY_DELETION_SECONDS", 0)
-    monkeypatch.setattr(retention, "DELETED_MAX", 2)
+    monkeypatch.setattr(purging, "DELETED_MAX", 2)
     queue.send_all([Message("default", {}, reply_to=None) for _ in range(6)])
     finish_all(queue)
     clock.advance(31 * DAY)

@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from recovery import ManualClock, Message, Queue, WorkerSlots
-from recovery.operations import failure_groups, workload
+from recovery.operations import failure_groups, workload_statistics
 
 TICK_SECONDS = 20
 TICKS = 120
@@ -170,7 +170,7 @@ def check_incident(shop, concern):
 @pytest.mark.parametrize("incident", EXPECTED_KINDS)
 @pytest.mark.parametrize("seed", range(10))
 def test_8_14_attention_names_the_incident_and_nothing_else(database_url, monkeypatch, seed, incident):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 300)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 300)
     monkeypatch.setattr(failure_groups, "EXACT_FAILURES", 100)
     monkeypatch.setattr(failure_groups, "SAMPLES", 80)
     clock = ManualClock(1_800_000_000)

@@ -21,7 +21,7 @@ LISTENERS = "FROM pg_stat_activity WHERE datname = current_database() AND query 
 @pytest.fixture
 def queue(open_queue, monkeypatch):
     """A queue with the real clock. A new listener does not look for itself at first, and nobody polls."""
-    monkeypatch.setattr("recovery.storage.backends.postgresql.notices.BURST_SECONDS", 0.0)
+    monkeypatch.setattr("recovery.storage.backends.postgresql.notify.BURST_SECONDS", 0.0)
     monkeypatch.setattr("recovery.queue.queue.POLL_SECONDS", (600, 600))
     monkeypatch.setattr("recovery.worker.dispatcher.PAUSE_SECONDS", 600)
     return open_queue(clock=None, principal="agent-a", backoff=0.1, lease_seconds=60)
@@ -153,9 +153,9 @@ def test_9_12_one_connection_listens_and_may_be_cut(queue, open_queue, database_
 def test_9_12_notices_are_few(queue, engine, database_url, monkeypatch):
     """One for a transaction, none for a claim, and none in a burst, during which workers are still woken."""
     for name in ("BURST_SECONDS", "WINDOW_SECONDS"):
-        monkeypatch.setattr(f"recovery.storage.backends.postgresql.notices.{name}", 600)
+        monkeypatch.setattr(f"recovery.storage.backends.postgresql.notify.{name}", 600)
     for name in ("_committed", "_uncommitted"):
-        monkeypatch.setattr(f"recovery.storage.backends.postgresql.notices.{name}._windows", {})
+        monkeypatch.setattr(f"recovery.storage.backends.postgresql.notify.{name}._windows", {})
     with psycopg.connect(database_url, autocommit=True) as listener:
         notices = []
         listener.add_notify_handler(notices.append)

@@ -13,7 +13,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Queue
-from recovery.storage.backends.sqlite import forks
+from recovery.storage.backends.sqlite import fork_gate
 from tests.plugins.databases import only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -155,5 +155,5 @@ def test_9_5_a_long_transaction_delays_only_one_fork(engine, monkeypatch):
     with ThreadPoolExecutor(1) as other_thread, engine.connect() as connection:
         other_thread.submit(connection.scalar, sa.text("SELECT 1")).result()
         for patience_seconds in (0.01, 3_600):
-            monkeypatch.setattr(forks, "PATIENCE_SECONDS", patience_seconds)
+            monkeypatch.setattr(fork_gate, "PATIENCE_SECONDS", patience_seconds)
             assert exit_code(fork(bool)) == 0

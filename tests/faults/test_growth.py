@@ -19,8 +19,8 @@ import sqlalchemy as sa
 from recovery import ManualClock, Message, Queue, open_engine
 from recovery.model.exchange import Action, Demand, Exchange, Update
 from recovery.operations.totals import Totals
-from recovery.repositories.readiness import ReadinessRepository
-from recovery.repositories.unit import Unit
+from recovery.repositories.sql.readiness import ReadinessRepository
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.databases import only_postgresql, only_sqlite

@@ -95,7 +95,7 @@ def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
 @only_postgresql
 def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
     """The example of the README: a request that sends, and a function with one statement. Both count their notice."""
-    monkeypatch.setattr("recovery.storage.backends.postgresql.notices.NOTICES_MAX", 1000)
+    monkeypatch.setattr("recovery.storage.backends.postgresql.notify.NOTICES_MAX", 1000)
     with relaying(Tables(database_url)) as relay, Queue.open(relay.url, principal="me") as queue:
         engine = sa.create_engine(relay.url.replace("postgresql:", "postgresql+psycopg:"))
         app = App(session=sessionmaker(engine), principal="me")

@@ -122,7 +122,7 @@ def test_14_4_each_dispatch_is_a_task_and_no_other_body_passes_for_one(api, queu
 
 def test_14_4_an_equal_body_is_recorded_and_leaves_room_for_refusals(api, queue):
     hook = github(queue)
-    with mock.patch("recovery.repositories.access.webhooks.REFUSALS_MAX", 4):
+    with mock.patch("recovery.repositories.sql.access.webhook_deliveries.REFUSALS_MAX", 4):
         first, *_ = [post(api, hook, PULL, name)[1]["task"] for name in "aabcde"]
         assert first[:12] in queue.webhooks()[0].refused[0].reason
         post(api, hook, b"{", "x")
@@ -237,7 +237,7 @@ def test_14_7_untimely_replays_leave_the_records_of_others_alone(api, queue, clo
     for name, body in (("stored", order), ("broken", b"{"), ("ignored", {"type": "other"}), ("check", check)):
         assert post(api, hook, body, name, age_minutes=10)[0] == 401
     assert queue.webhooks()[0].refused == records
-    with mock.patch("recovery.repositories.access.webhooks.REFUSALS_MAX", 4):
+    with mock.patch("recovery.repositories.sql.access.webhook_deliveries.REFUSALS_MAX", 4):
         for name in "aabc":
             post(api, hook, order, name, age_minutes=10)
         post(api, hook, b"{", "x")
@@ -295,7 +295,7 @@ def test_14_8_mcp_events(api, queue):
 def test_14_13_only_new_deliveries_use_a_webhooks_rate(api, queue, clock):
     hook = github(queue, rate="2/minute")
     post(api, hook, event="ping")
-    with mock.patch("recovery.repositories.access.webhooks.REFUSALS_MAX", 2):
+    with mock.patch("recovery.repositories.sql.access.webhook_deliveries.REFUSALS_MAX", 2):
         assert [post(api, hook, [name], name)[0] for name in "aabcdea"] == [202, 200, 202, 429, 429, 429, 200]
     assert (len(queue.tasks()), refused(queue)) == (2, ["c", "d"])
     assert queue.webhooks()[0].refused[0].reason.endswith("was used up.")

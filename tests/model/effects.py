@@ -18,7 +18,7 @@ import sqlalchemy as sa
 from recovery import App, CallFailed, WrongState, handlers
 from recovery.handlers import Permanent, Stopped
 from recovery.worker import Worker
-from recovery.worker.rehearsal import FAILS, rehearse
+from recovery.worker.workflows.rehearsal import FAILS, rehearse
 
 PEOPLE = ("ann", "bob", "eve")
 FAULTS = ("is flaky", "raises after", "is stopped", "is cancelled", "is overtaken")

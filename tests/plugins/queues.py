@@ -187,4 +187,4 @@ def check_callers_transaction(queue, engine, unchanged):
 @pytest.fixture(autouse=True)
 def backlog_limits_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A sender reads the backlog limits once a second, which would make the counts of statements depend on timing."""
-    monkeypatch.setattr("recovery.repositories.backlog_limits.VALID_SECONDS", 1e9)
+    monkeypatch.setattr("recovery.repositories.sql.limits.backlog_limits.VALID_SECONDS", 1e9)

@@ -237,7 +237,7 @@ def test_12_7_an_ending_that_waits_in_line_leaves_its_other_keys_free(queue, ope
 @only_postgresql
 def test_12_7_each_locked_ending_gets_its_turn_in_line(queue, other, engine, monkeypatch):
     """The worker waits for the key that it has found locked first, and then for the other one."""
-    monkeypatch.setattr("recovery.repositories.keys.IN_LINE_MS", 500)
+    monkeypatch.setattr("recovery.repositories.sql.messages.keys.IN_LINE_MS", 500)
     for key in "ab":
         send(queue, key, key)
     with ThreadPoolExecutor(1) as pool:

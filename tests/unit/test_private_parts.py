@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from recovery import Queue, StatementFailed, open_engine
-from recovery.storage import sqlalchemy_internals as internals
 from recovery.storage.backends import compiled
+from recovery.storage.callers import sqlalchemy_internals as internals
 from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.pg_server import connect

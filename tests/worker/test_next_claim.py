@@ -8,7 +8,7 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
-from recovery.repositories import ClaimRepository
+from recovery.repositories.sql.tasks.claims import ClaimRepository
 from recovery.testing import sent
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from recovery import App, Message, Queue
-from recovery.operations import workload
+from recovery.operations import workload_statistics
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.http.conftest import api  # noqa: F401 - fixtures
@@ -57,7 +57,7 @@ def test_8_18_failed_attempts_are_counted_before_any_task_has_failed(outage, clo
 
 
 def test_8_18_a_batch_does_not_hide_the_failed_attempts_of_a_small_function(outage, monkeypatch):
-    monkeypatch.setattr(workload, "EXACT_TASKS", 20)
+    monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 20)
     outage.send_all([Message("mail", {}) for _ in range(100)])
     (stats,) = outage.workload().functions
     assert (stats.failed_attempts, stats.is_estimate) == (12, False)

@@ -10,7 +10,9 @@ from pathlib import Path
 from recovery import ManualClock, Message, Queue, migrate
 from recovery.model.logs import Log
 from recovery.queue import database_runtime
-from recovery.repositories import LogRepository, LookupRepository, Unit
+from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.task_logs import LogRepository
+from recovery.repositories.sql.unit import Unit
 from recovery.testing import run_claimable
 from tests.plugins.browser import chromium
 from tests.plugins.service import ApiInThread

@@ -11,8 +11,8 @@ from sqlalchemy.dialects.postgresql import psycopg
 from sqlalchemy.dialects.sqlite import pysqlite
 
 from recovery import Queue, migrate, open_engine
-from recovery.repositories.short_paths import claim_statement
-from recovery.repositories.tasks.claimable import QueryVariant
+from recovery.repositories.sql.short_paths import claim_statement
+from recovery.repositories.sql.tasks.claimable import QueryVariant
 from recovery.storage import schema
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/tables.md"

@@ -55,7 +55,7 @@ from recovery.model.validation import checked_names
 from recovery.model.workflows.steps import FIRST_STEP
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
-from recovery.repositories.tasks.continuations import earlier_ids
+from recovery.repositories.sql.messages.continuations import earlier_ids
 from recovery.storage.database import url_of
 from recovery.storage.disk import write_synced
 from recovery.storage.settings import HIDDEN, SECRET_VARIABLES

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery import Queue, handlers
-from recovery.app import App, task_functions
-from recovery.app_database import SessionFactory, engine_of, url_of_engine
+from recovery.app.application import App, task_functions
+from recovery.app.database_choice import SessionFactory, engine_of, url_of_engine
 from recovery.cli.options import database_options, note_local_file, open_with_retry, redacted_url
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.cron import DAY_SECONDS

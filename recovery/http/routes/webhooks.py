@@ -17,7 +17,7 @@ from recovery.http.service import Service
 from recovery.http.turns import QueueAndKey
 from recovery.model.access.webhooks import NAME, PATH_PREFIX, Event, Webhook, task_key
 from recovery.model.validation import JSON_DEPTH_MAX
-from recovery.repositories.access.webhooks import REFUSALS_MAX, REPLAYS_SHARE
+from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX, REPLAYS_SHARE
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4

@@ -13,7 +13,7 @@ from typing import Any
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding import canonical
-from recovery.model.inputs.messages import Limits, NewMessage, message_from
+from recovery.model.inputs.new_messages import Limits, NewMessage, message_from
 from recovery.model.messages import AWAITED_KEY, EVENT_PREFIX, QUESTION_ATTEMPTS, Payload
 from recovery.model.validation import checked_names, checked_text
 

@@ -22,7 +22,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from recovery import App, CallFailed, Message, Permanent, Queue, report_cost
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
-from recovery.worker.rehearsal import rehearse
+from recovery.worker.workflows.rehearsal import rehearse
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.service import ApiInThread
 from tests.plugins.steps import Bank, app_of, attention, payroll, run_to_end, started

@@ -16,7 +16,7 @@ from recovery import (
 )
 from recovery.agents.command import CommandHandler
 from recovery.testing import run_claimable, run_request
-from recovery.worker.rehearsal import rehearse
+from recovery.worker.workflows.rehearsal import rehearse
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import ApiInThread
 from tests.plugins.steps import app_of, attention, started

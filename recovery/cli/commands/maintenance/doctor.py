@@ -79,7 +79,7 @@ def _rehearsal_findings(
     summary.
     """
     from recovery.cli.input.apps import load_app  # These are slow to import.
-    from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
+    from recovery.worker.workflows.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
 
     outcomes: Counter[str] = Counter()
     partly_checked = 0

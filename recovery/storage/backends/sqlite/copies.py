@@ -18,7 +18,7 @@ from recovery.errors import Busy, Misconfigured
 from recovery.storage.backends.sqlite import locks
 from recovery.storage.backends.sqlite.backend import create_file, module_of
 from recovery.storage.backends.sqlite.drivers import BUSY, LOCKED, make_durable, primary_code
-from recovery.storage.backends.sqlite.forks import no_fork
+from recovery.storage.backends.sqlite.fork_gate import no_fork
 from recovery.storage.disk import sync
 
 TRIES_MAX: Final = 3

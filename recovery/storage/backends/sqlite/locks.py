@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from recovery.errors import Busy, Unavailable
 from recovery.storage.backends.sqlite.drivers import execute, path_of
-from recovery.storage.backends.sqlite.forks import Children, alone, no_fork
+from recovery.storage.backends.sqlite.fork_gate import Children, alone, no_fork
 from recovery.storage.forks import call_after_fork
 
 DESCRIPTORS: Final = "/proc/self/fd"

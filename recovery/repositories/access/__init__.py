@@ -1,1 +1,0 @@
-"""Repositories for the service's access tokens, webhooks and rate limits."""

@@ -1,0 +1,1 @@
+"""Deliver replies and notices, and record their receipts."""

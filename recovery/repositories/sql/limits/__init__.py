@@ -1,0 +1,1 @@
+"""Limits on starts, backlogs and costs."""

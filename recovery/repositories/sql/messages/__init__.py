@@ -1,0 +1,1 @@
+"""Store messages, detect duplicates, and line up tasks by their keys."""

@@ -1,0 +1,1 @@
+"""Run failed tasks again, or resolve them by hand."""

@@ -1,0 +1,116 @@
+"""Resolve an unsuccessful task by hand: either supply its result, or close it (clauses 5.10 and 11.26)."""
+
+from __future__ import annotations
+
+from recovery.errors import Unauthorized, WrongState
+from recovery.model import states
+from recovery.model.encoding.canonical import own_message_id, retry_id
+from recovery.model.inputs.new_messages import retried
+from recovery.model.messages import QUESTION_ATTEMPTS, Actor, AuthContext, Resolved
+from recovery.model.options import EXPIRES_IN
+from recovery.model.suggestions import suggested
+from recovery.model.validation import checked_text, safe_text
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntryRepository
+from recovery.repositories.sql.messages.storing import MessageRepository
+from recovery.repositories.sql.retries.retry_plans import RetryPlanRepository, has_ended_badly
+from recovery.repositories.sql.retries.retrying import RetryRepository
+from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
+from recovery.repositories.sql.tasks.locking import TaskLeases
+from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.unit import Unit
+
+
+class ResolutionRepository(Repository):
+    """Implements `queue.resolve()`, with which an operator supplies a failed task's result or closes the task."""
+
+    def __init__(self, unit: Unit) -> None:
+        super().__init__(unit)
+        self.journal = JournalEntryRepository(unit)
+        self.leases = TaskLeases(unit)
+        self.lookups = LookupRepository(unit)
+        self.retries = RetryRepository(unit)
+
+    def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
+        """Let an operator supply the result of an unsuccessful task, as JSON.
+
+        With `result=None`, the task is only marked as dealt with. It keeps its state, and bulk retries skip it.
+        """
+        name = self._checked_operator(by)
+        reason = None if why is None else safe_text(why)
+        named = self.lookups.existing(task_id)
+        # As in a retry, the request is locked before its calls.
+        request_id = self.lookups.request_of(task_id).task_id
+        request = self.retries.lock_settled([request_id])[request_id]
+        if named.caller is not None:
+            return self._resolve_call(named, request, result, name, reason)
+        latest = self.lookups.existing(request.task_id)
+        if latest.resolved_at is not None and result == (latest.result if latest.state == states.DONE else None):
+            return Resolved(latest.task_id, duplicate=True)
+        if not has_ended_badly(latest):
+            command = suggested("cancel", latest.task_id[:12])
+            remedy = "" if latest.state == states.DONE else f" Cancel it first: {command}"
+            message_id = own_message_id(latest.message_id)
+            raise WrongState(f"Message {message_id!r} cannot be resolved: its task is {latest.state}.{remedy}")
+        if result is None:
+            self.journal.add_action(RESOLVE, request, name, reason)
+            return Resolved(request.task_id, duplicate=False)
+        return Resolved(self._give_result(request, result, name, reason), duplicate=False)
+
+    def _checked_operator(self, by: Actor) -> str | None:
+        if not isinstance(by, AuthContext):
+            return self.settings.acting_principal(by)
+        if checked_text(by.principal, "by") not in self.settings.operators:
+            raise Unauthorized("Only an operator may resolve a task.")
+        return by.principal
+
+    def _resolve_call(
+        self, call: StoredTaskRow, request: NamedTaskRow, result: str | None, by: str | None, why: str | None
+    ) -> Resolved:
+        prefix = request.task_id[:12]
+        if result is None:
+            raise WrongState(
+                f"A call or question cannot be closed by itself. Close its request: {suggested('resolve', prefix)}"
+            )
+        if call.max_attempts == QUESTION_ATTEMPTS:
+            command = suggested("show", call.task_id[:12]) if call.ended_at is None else suggested("retry", prefix)
+            raise WrongState(
+                "This call cannot be resolved. Only an answer ends a question, and only an event ends a wait. "
+                f"Run: {command}"
+            )
+        latest = call
+        while (retry := self.lookups.stored(retry_id(latest.sender, latest.task_id))) is not None:
+            latest = retry
+        if latest.resolved_at is not None and latest.result == result:
+            return Resolved(latest.task_id, duplicate=True)
+        failed_calls = self._failed_calls(request) if has_ended_badly(request) else []
+        row = self.leases.lock_one(latest.task_id) if latest.task_id in failed_calls else None
+        if row is None or not has_ended_badly(row):
+            raise WrongState(
+                "A call can be given a result only if its request failed because of it or was cancelled. "
+                f"This call is {latest.state}, and its request is {request.state}. See: {suggested('show', prefix)}"
+            )
+        task_id = self._give_result(row, result, by, why)
+        others = self._failed_calls(request)
+        if others or request.state == states.CANCELLED:  # Giving a call a result never restarts a cancelled request.
+            return Resolved(task_id, duplicate=False, failed_calls=tuple(others))
+        outcome = self.retries.retry(request.task_id, by, why, None, even_if_spent=True)
+        return Resolved(task_id, duplicate=False, request=outcome.task_id, warnings=outcome.warnings)
+
+    def _failed_calls(self, request: NamedTaskRow) -> list[str]:
+        plan = RetryPlanRepository(self.unit).plans([request.task_id])[request.task_id]
+        return [call.task.task_id for call in plan.failed_calls()]
+
+    def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
+        """Store a result that an operator supplied for a locked task.
+
+        An ended task cannot change, so this creates a retry that is already `done`, and returns the retry's id.
+        """
+        old = self.lookups.existing(row.task_id)
+        message = retried(old, EXPIRES_IN)
+        message.result = result
+        message.caller = None if old.caller_id is None else self.lookups.existing(old.caller_id)
+        self.journal.add_action(RETRY, row, by, why)
+        MessageRepository(self.unit).receive([message])
+        self.journal.add_action(RESOLVE, self.lookups.existing(message.task_id), by, why)
+        return message.task_id

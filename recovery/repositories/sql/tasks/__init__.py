@@ -1,0 +1,1 @@
+"""Claim, end and read tasks."""

@@ -1,0 +1,135 @@
+"""Cancel a task, the tasks with a key, the open child tasks of a workflow, or all descendants of a task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured
+from recovery.model import states
+from recovery.model.encoding.canonical import retried_task_id
+from recovery.model.messages import Actor, AuthContext
+from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.messages.keys import KeyRepository, blocked_tasks, key_name
+from recovery.repositories.sql.public import Units
+from recovery.repositories.sql.rows import NumberedRow, TaskRow
+from recovery.repositories.sql.tasks.finishing import EndingRepository
+from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.workflows.callers import CallerRepository
+
+CALLERS_MAX: Final = 100
+"""The maximum number of callers whose calls are cancelled in one transaction."""
+
+
+class DescendantRow(NumberedRow):
+    """The columns needed to work out which tasks are descendants of a given task."""
+
+    parent: int | None
+    task_id: str
+    message_id: str
+    ended_at: float | None
+
+
+def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
+    """Recursively cancel the open child tasks of workflows that have ended, using one transaction per batch."""
+
+    def cancel(unit: Unit) -> list[int]:
+        return CancellationRepository(unit).cancel_calls(callers[:CALLERS_MAX], by)
+
+    while callers:
+        callers = [*units.write(cancel), *callers[CALLERS_MAX:]]
+
+
+class CancellationRepository(Repository):
+    """Cancels tasks, and the child tasks of workflows.
+
+    Run each method in its own transaction. Locking a workflow and then its child tasks in one transaction could
+    deadlock.
+    """
+
+    def __init__(self, unit: Unit) -> None:
+        super().__init__(unit)
+        self.callers = CallerRepository(unit)
+        self.endings = EndingRepository(unit)
+        self.lookups = LookupRepository(unit)
+
+    def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> list[TaskRow]:
+        """Cancel a task, or its latest retry. Return its row as it was before, or no row if nothing was cancelled."""
+        task_id = self.lookups.task_id_of(task_id, by)
+        name = self.lookups.actor(task_id, by)
+        rows = list(self.endings.leases.lock_latest([task_id]).values())
+        return self.endings.cancel_rows(rows, name, why)
+
+    def cancel_key(self, queue: str, key: str, by: Actor, why: str | None) -> list[TaskRow]:
+        """Cancel the caller's own open tasks that have a key. Return their rows as they were before."""
+        sender = self.lookups.own_name(by)
+        if sender is None:
+            raise Misconfigured("Cancelling by key finds only your own tasks, so open the queue with a principal.")
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        if (holder := self._lock_holder(queue, key)) is None:
+            return []
+        KeyRepository(self.unit).lock([key_name(queue, key)])
+        is_own = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery() == sender
+        name = sender if isinstance(by, AuthContext) else self.settings.acting_principal(by)
+        cancelled = []
+        # The holder comes last, because ending it passes the key to the next task.
+        for numbers in (blocked_tasks(tasks, queue, key), sa.select(tasks.c.number).where(tasks.c.number == holder)):
+            rows = self.callers.lock_open(self.execute(numbers.where(is_own)).scalars().all())
+            cancelled += self.endings.cancel_rows(rows, name, why)
+        return cancelled
+
+    def _lock_holder(self, queue: str, key: str) -> int | None:
+        """Lock the task that holds a key, and return its number. Return None if the key is free."""
+        keys = self.tables.task_keys
+        holder = sa.select(keys.c.holder).where(keys.c.name == key_name(queue, key))
+        tried = None
+        # The holder must be locked before the key. If it ends during the wait for its lock, try the next one.
+        while True:
+            number: int | None = self.execute(holder).scalar()
+            if number is None or number == tried or self.callers.lock_open([number]):
+                return number
+            tried = number
+
+    def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
+        """Cancel the open child tasks of workflows that have ended, one level deep.
+
+        Return the task numbers to pass in for the next level: the children that were suspended workflows themselves.
+        """
+        rows = self.callers.lock_open(self.callers.open_calls(callers))
+        self.endings.cancel_calls_of_ended(rows, by)
+        return [row.number for row in rows if row.state == states.SUSPENDED]
+
+    def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
+        """Cancel a task and its descendants. Return how many were cancelled, or None if all had already ended.
+
+        Running tasks may create more children meanwhile, so repeat the call until it returns None.
+        """
+        task_id = self.lookups.task_id_of(task_id, by)
+        name = self.lookups.actor(task_id, by)
+        if not (numbers := self._open_descendants(task_id)):
+            return None
+        return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
+
+    def _open_descendants(self, task_id: str) -> list[int]:
+        """Return the numbers of the open tasks to cancel: the original task, its retries, and their descendants."""
+        first = self.lookups.stored(task_id)
+        if first is None:
+            return []
+        while (earlier := self.lookups.stored(retried_task_id(first.message_id) or "")) is not None:
+            first = earlier
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
+        root = first.root or first.number
+        ended_at = sa.select(tasks.c.ended_at).where(tasks.c.number == inbox.c.number).label("ended_at")
+        chain = sa.select(inbox.c.number, inbox.c.parent, inbox.c.task_id, inbox.c.message_id, ended_at)
+        ends = {first.number: first.ended_at}
+        task_ids = {first.task_id}
+        for row in sorted(self.fetch(DescendantRow, chain.where(inbox.c.root == root)), key=lambda row: row.number):
+            if row.parent in ends or retried_task_id(row.message_id) in task_ids:
+                ends[row.number] = row.ended_at
+                task_ids.add(row.task_id)
+        return [number for number, end in ends.items() if end is None]

@@ -1,0 +1,144 @@
+"""Look up tasks by id, and check who is authorized to act on them. These queries are read-only."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import sqlalchemy as sa
+
+from recovery.errors import NotFound, Unauthorized
+from recovery.model import states
+from recovery.model.encoding import canonical
+from recovery.model.encoding.canonical import retry_id
+from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
+from recovery.model.validation import checked_names, checked_text, is_text_key
+from recovery.repositories.sql.common import Repository, among_parameter, is_among
+from recovery.repositories.sql.rows import StoredTaskRow
+from recovery.repositories.sql.tasks.queries import any_open, as_task, tasks_by_id
+from recovery.storage.clock import NOW_ONCE
+
+
+class LookupRepository(Repository):
+    """Finds tasks by their ids."""
+
+    def task(self, task_id: str) -> Task | None:
+        """Return the task with this id, or None if there is none."""
+        row = self.stored(task_id)
+        return None if row is None else self.with_retries([as_task(row)])[0]
+
+    def ended(self, task_id: str, by: Actor = None) -> Task | None:
+        """Return a task if it has ended, or None if it is still open. For a retried task, use its latest retry.
+
+        A task past its deadline is reported as expired, even if the database does not say so yet.
+        """
+        self.actor(task_id, by, may_be_recipient=True)
+        row = self.existing(task_id)
+        while row.state not in (*states.TASK_OPEN, states.DONE):  # Open and done tasks cannot have a retry.
+            if (retry := self.stored(retry_id(row.sender, row.task_id))) is None:
+                break
+            row = retry
+        if row.state in states.TASK_ENDED:
+            return as_task(row)
+        if row.is_late():  # The deadline has passed, but the task is not marked as expired yet.
+            return replace(as_task(row), state=states.EXPIRED, reason=states.DEADLINE_REACHED, ended_at=row.deadline)
+        return None
+
+    def with_retries(self, tasks: Sequence[Task]) -> list[Task]:
+        """Return the given tasks, with the field `retried_as` set to the id of each one's retry, if it has one."""
+        ended = [task for task in tasks if task.state in states.TASK_ENDED and task.state != states.DONE]
+        if not ended:
+            return list(tasks)
+        retries = {retry_id(task.sender, task.task_id): task.task_id for task in ended}
+        inbox = self.tables.inbox
+        is_retry = is_among(inbox.c.task_id, "task_ids", is_one=len(retries) == 1)
+        stored = self.execute(sa.select(inbox.c.task_id).where(is_retry), **among_parameter("task_ids", list(retries)))
+        retried_as = {retries[row.task_id]: row.task_id for row in stored}
+        return [replace(task, retried_as=new) if (new := retried_as.get(task.task_id)) else task for task in tasks]
+
+    def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
+        """Return whether any task in these queues has not ended yet.
+
+        Questions that wait for a person's answer are stored as tasks too, but are not counted.
+        """
+        names = json.dumps(checked_names(queues, "queues"))
+        return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
+
+    def running_ids(self, task_ids: Sequence[str]) -> set[str]:
+        """Return the subset of `task_ids` whose tasks are running, and are not past their deadline."""
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
+        is_live = (tasks.c.state == states.RUNNING) & (tasks.c.deadline > NOW_ONCE)
+        is_running = sa.select(is_live).where(tasks.c.number == inbox.c.number).scalar_subquery()
+        is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
+        running = sa.select(inbox.c.task_id).where(is_named, is_running)
+        return set(self.execute(running, **among_parameter("task_ids", task_ids)).scalars())
+
+    def checkpoint_of(self, task_id: str) -> Any:
+        """Return the checkpoint of a task, or None."""
+        checkpoints = self.tables.checkpoints
+        inbox = self.tables.inbox
+        number = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).scalar_subquery()
+        return json.loads(
+            self.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == number)).scalar() or "null"
+        )
+
+    def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
+        """Check that `by` may act on a task, for example cancel it. Return their name for the journal (clause 6.6).
+
+        Raises Unauthorized if an authenticated user is neither the task's sender nor an operator.
+        `may_be_recipient=True` also allows the recipient of the task's reply.
+        """
+        if not isinstance(by, AuthContext):
+            return self.settings.acting_principal(by)
+        principal = checked_text(by.principal, "by")
+        row = self.stored(task_id)
+        is_own = row is not None and (principal == row.sender or (may_be_recipient and principal == row.reply_to))
+        if not is_own and principal not in self.settings.operators:
+            raise Unauthorized("This principal may not do this. Only the task's sender or an operator may.")
+        return principal
+
+    def own_name(self, by: Actor) -> str | None:
+        """Return the sender whose message ids and keys `by` refers to. A plain name in `by` does not affect it."""
+        return checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
+
+    def task_id_of(self, identity: str, by: Actor) -> str:
+        """Return the task id for an identifier, which may be a task id or one of the user's own message ids."""
+        sender = self.own_name(by)
+        if sender is None or not is_text_key(identity):
+            return identity
+        inbox = self.tables.inbox
+        own_id = canonical.task_id(sender, identity)
+        is_named = is_among(inbox.c.task_id, "task_ids", is_one=False)
+        named = sa.select(inbox.c.task_id, inbox.c.sender).where(is_named)
+        rows = self.execute(named, **among_parameter("task_ids", [identity, own_id]))
+        senders = {row.task_id: row.sender for row in rows}
+        is_trusted = not isinstance(by, AuthContext) or sender in self.settings.operators
+        is_task_id = identity in senders and (is_trusted or senders[identity] == sender)
+        return own_id if own_id in senders and not is_task_id else identity
+
+    def stored(self, task_id: str) -> StoredTaskRow | None:
+        """Return the row of a task, with its message and its result, or None."""
+        return self.stored_batch([task_id]).get(task_id) if is_text_key(task_id) else None
+
+    def existing(self, task_id: str) -> StoredTaskRow:
+        """Return the row of a task, with its message and its result. Raises NotFound if the task does not exist."""
+        row = self.stored(task_id)
+        if row is None:
+            raise NotFound(task_id)
+        return row
+
+    def stored_batch(self, task_ids: Sequence[str]) -> dict[str, StoredTaskRow]:
+        """Return the rows of the given tasks, with their messages and results, keyed by task id."""
+        tasks = tasks_by_id(self.tables, is_one=len(task_ids) == 1)
+        rows = self.fetch(StoredTaskRow, tasks, **among_parameter("task_ids", task_ids))
+        return {row.task_id: row for row in rows}
+
+    def request_of(self, task_id: str) -> StoredTaskRow:
+        """Return the outermost workflow that a task belongs to, or the task itself if it is not part of a workflow."""
+        outermost = self.existing(task_id)
+        while outermost.caller_id is not None:
+            outermost = self.existing(outermost.caller_id)
+        return outermost

@@ -1,0 +1,1 @@
+"""The steps of workflows: calls, questions, approvals and events."""

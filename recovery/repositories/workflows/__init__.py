@@ -1,1 +1,0 @@
-"""Repositories for workflow steps, questions, approvals and events."""

@@ -1,0 +1,1 @@
+"""Work with the application's own engines, connections and sessions."""

@@ -1,0 +1,1 @@
+"""Run task functions in SQLAlchemy sessions, and notice transactions that handlers leave open."""

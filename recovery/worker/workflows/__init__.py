@@ -1,0 +1,1 @@
+"""Take and replay the steps of workflows."""
