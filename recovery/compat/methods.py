@@ -9,15 +9,15 @@ from recovery.compat.deprecation import deprecated, warn
 from recovery.compat.settings import Kind
 from recovery.errors import Fenced, InvalidEnvelope
 from recovery.model.encoding.canonical import REPLY_PREFIX
-from recovery.model.inputs.finishes import Finish, checked_finish
+from recovery.model.inputs.finishes import CheckedFinish, checked_finish
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.repositories import OutboxRepository, TaskRepository
-from recovery.repositories.sql.delivery.replies import ReplyRepository
+from recovery.repositories.sql.delivery.replies import ReplySql
 from recovery.repositories.sql.method_arguments import limited
 from recovery.repositories.sql.public import Units
-from recovery.repositories.sql.tasks.claims import ClaimRepository
-from recovery.repositories.sql.tasks.finishing import EndingRepository, report_finish
+from recovery.repositories.sql.tasks.claims import ClaimSql
+from recovery.repositories.sql.tasks.finishing import EndingSql, report_finish
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.callers.savepoints import Savepoints
 from recovery.storage.transactions import Transactions, Work
@@ -50,13 +50,13 @@ class FormerMethods(FormerRun, FormerQuiet):
         self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
     ) -> Claim | None:
         units: Units = self._units
-        item = Finish(*checked_finish(claim, result, units.settings.result_bytes_max))
+        item = CheckedFinish(*checked_finish(claim, result, units.settings.result_bytes_max))
 
         def finish_and_claim(unit: Unit) -> Claim | None:
-            (verdict,) = EndingRepository(unit).finish([item])
+            (verdict,) = EndingSql(unit).finish([item])
             if verdict.error is not None:
                 raise verdict.error
-            return next(iter(ClaimRepository(unit).claim_batch(claim.owner, 1, queues)), None)
+            return next(iter(ClaimSql(unit).claim_batch(claim.owner, 1, queues)), None)
 
         next_claim = units.write(finish_and_claim)
         report_finish(claim)
@@ -66,7 +66,7 @@ class FormerMethods(FormerRun, FormerQuiet):
     def claim_reply_batch(self: Any, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
         units: Units = self._units
         checked_int(limit, "limit", 1, BATCH_MAX)
-        return units.write(lambda unit: ReplyRepository(unit).claim_batch(owner, limit))
+        return units.write(lambda unit: ReplySql(unit).claim_batch(owner, limit))
 
     @deprecated("Use settle().")
     def settle_batch(self: Any, items: Iterable[Settlement]) -> list[Verdict]:
@@ -76,7 +76,7 @@ class FormerMethods(FormerRun, FormerQuiet):
             raise InvalidEnvelope("Each item must be a Settlement.", field="items")
 
         def settle(unit: Unit) -> list[Verdict]:
-            outbox = ReplyRepository(unit)
+            outbox = ReplySql(unit)
             # Lock all replies at once, so that two batches in opposite orders do not deadlock.
             outbox.lock(_reply_id(item).removeprefix(REPLY_PREFIX) for item in settlements)
             return [_settle(outbox, item) for item in settlements]
@@ -99,7 +99,7 @@ def _reply_id(item: Settlement) -> str:
     return str(getattr(item.delivery, "reply_id", ""))
 
 
-def _settle(outbox: ReplyRepository, item: Settlement) -> Verdict:
+def _settle(outbox: ReplySql, item: Settlement) -> Verdict:
     try:
         state = outbox.deliveries.settle(
             item.delivery, delivered=item.delivered, error=item.error, permanent=item.permanent

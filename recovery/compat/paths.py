@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
@@ -252,6 +253,11 @@ MOVED: Final = {
 """Maps each old module path to its current path. An entry for a package also covers the modules directly in it."""
 CONTENTS_MOVED: Final = {
     "recovery.app": ["recovery.app.application"],
+    "recovery.repositories": [
+        "recovery.repositories.inbox",
+        "recovery.repositories.receipts",
+        *(path for path in MOVED.values() if path.startswith("recovery.repositories.sql.")),
+    ],
     "recovery.repositories.inbox": ["recovery.repositories.sql.messages.storing"],
     "recovery.repositories.journal": ["recovery.repositories.sql.tasks.history", "recovery.repositories.sql.entries"],
     "recovery.repositories.outbox": ["recovery.repositories.sql.delivery.replies"],
@@ -261,6 +267,20 @@ CONTENTS_MOVED: Final = {
     "recovery.storage.transactions": ["recovery.storage.callers.savepoints", "recovery.compat.settings"],
 }
 """Maps each module that still exists, but lost some of its names, to the modules that now define those names."""
+RENAMED: Final = {
+    "Finish": "CheckedFinish",
+    "History": "TaskHistory",
+    "Kind": "EntryKind",
+    "Note": "ProcessNote",
+    "Outcome": "DeliveryOutcome",
+    "PublicRepository": "PublicMethods",
+}
+"""Maps the old names of internal classes to their current ones. Other names that ended in Repository end in Sql."""
+
+
+def current_name(name: str) -> str:
+    """Return the name that a class has today if it has been renamed."""
+    return RENAMED.get(name) or re.sub("Repository$", "Sql", name)
 
 
 def current_path(path: str) -> str | None:
@@ -282,7 +302,9 @@ class MovedModules(MetaPathFinder, Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         # The import statement returns the entry in `sys.modules`, so replace it with the real module.
-        sys.modules[module.__name__] = import_module(str(current_path(module.__name__)))
+        current = import_module(str(current_path(module.__name__)))
+        vars(current).setdefault("__getattr__", _getter_of_moved_names(current.__name__, []))
+        sys.modules[module.__name__] = current
 
 
 def install() -> None:
@@ -297,15 +319,17 @@ def install() -> None:
 
 
 def _getter_of_moved_names(path: str, new_homes: Sequence[str]) -> Callable[[str], Any]:
-    """Return a module-level `__getattr__` function that looks up moved names in their new modules."""
+    """Return a module-level `__getattr__` function that finds names that were moved or renamed."""
     is_package = hasattr(import_module(path), "__path__")
 
     def attribute(name: str) -> Any:
         # For a submodule, the error makes the import system import it.
         if not (name.startswith("__") or (is_package and find_spec(f"{path}.{name}") is not None)):
+            if current_name(name) in vars(sys.modules[path]):
+                return vars(sys.modules[path])[current_name(name)]
             for module in map(import_module, new_homes):
-                if hasattr(module, name):
-                    return getattr(module, name)
+                if hasattr(module, name) or hasattr(module, current_name(name)):
+                    return getattr(module, name if hasattr(module, name) else current_name(name))
         raise AttributeError(f"module {path!r} has no attribute {name!r}")
 
     return attribute

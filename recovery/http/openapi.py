@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from recovery.http.routes import ROUTES, SCHEMAS
 from recovery.http.routes.sending import message_schemas
-from recovery.http.routing import Route
+from recovery.http.routing import HttpRoute
 from recovery.http.schemas import INTEGER, STRING, Schema, described, object_of, ref
 from recovery.model.options import ATTEMPTS_MAX
 
@@ -54,7 +54,7 @@ def document(attempts_max: int = ATTEMPTS_MAX) -> dict[str, Any]:
     }
 
 
-def _operation(route: Route) -> dict[str, Any]:
+def _operation(route: HttpRoute) -> dict[str, Any]:
     responses = {str(status): {"description": text} | _content(body) for status, (text, body) in route.answers.items()}
     responses["default"] = {"$ref": "#/components/responses/Problem"}
     operation: dict[str, Any] = {"summary": route.summary, "responses": responses, "parameters": route.parameters}

@@ -35,7 +35,7 @@ Counting a year's worth of missed minutes would hold SQLite's write lock for sec
 DAY_SECONDS: Final = 86_400
 
 
-class Field(NamedTuple):
+class CronField(NamedTuple):
     """One of the five fields of a cron expression.
 
     For example, the month field has the `values` 1 to 12, the `names` `jan` to `dec`, and a `period` of one year.
@@ -64,17 +64,17 @@ class Field(NamedTuple):
         return f"It takes {self.values[0]} to {self.values[-1]}{names}, or * for any."
 
 
-MINUTE: Final = Field("minute", "minutes", "hour", range(60))
-HOUR: Final = Field("hour", "hours", "day", range(24))
-DAY: Final = Field("day-of-month", "days", "month", range(1, 32))
-MONTH: Final = Field(
+MINUTE: Final = CronField("minute", "minutes", "hour", range(60))
+HOUR: Final = CronField("hour", "hours", "day", range(24))
+DAY: Final = CronField("day-of-month", "days", "month", range(1, 32))
+MONTH: Final = CronField(
     "month",
     "months",
     "year",
     range(1, 13),
     tuple("jan feb mar apr may jun jul aug sep oct nov dec".split()),  # noqa: SIM905
 )
-WEEKDAY: Final = Field("day-of-week", "days", "week", range(7), ("sun", "mon", "tue", "wed", "thu", "fri", "sat"))
+WEEKDAY: Final = CronField("day-of-week", "days", "week", range(7), ("sun", "mon", "tue", "wed", "thu", "fri", "sat"))
 LAYOUT: Final = (MINUTE, HOUR, DAY, MONTH, WEEKDAY)
 TERM: Final = re.compile(r"(?P<first>\*|\w+)(?:-(?P<last>\w+))?(?:/(?P<step>0*[1-9][0-9]*))?", re.ASCII)
 DAYS_IN_EVERY_MONTH: Final = 28
@@ -157,7 +157,7 @@ class Cron:
         if day.isdecimal() and int(day) > DAYS_IN_EVERY_MONTH and month == "*":
             yield f"Months without a day {day} are skipped. For the last day of each month, write L."
 
-    def _by_field(self) -> Iterator[tuple[Field, str]]:
+    def _by_field(self) -> Iterator[tuple[CronField, str]]:
         return zip(LAYOUT, self._parts, strict=True)
 
     def next_after(self, moment: float) -> float:
@@ -198,7 +198,7 @@ def _checked_length(expression: str) -> str:
     return expression
 
 
-def _unwrap_range(field: Field, term: str) -> str:
+def _unwrap_range(field: CronField, term: str) -> str:
     """Rewrite a range that wraps around, such as `fri-mon` or `22-2`, as an equivalent list that does not wrap."""
     if not (match := TERM.fullmatch(term)) or not match["last"]:
         return term
@@ -212,7 +212,7 @@ def _unwrap_range(field: Field, term: str) -> str:
     return ",".join(map(field.word, values))
 
 
-def _uneven_values(field: Field, part: str) -> list[int]:
+def _uneven_values(field: CronField, part: str) -> list[int]:
     """Return the values that a cron term matches if they are unevenly spaced, or else an empty list.
 
     For example, `*/45` for minutes matches 0 and 45, so it does not fire every 45 minutes.

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.operations.sampling import Sampler, complete_sample, is_work
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.time_ranges import number_range
 from recovery.repositories.sql.unit import Unit
@@ -24,7 +24,7 @@ SAMPLES: Final = 2_000
 
 
 @dataclass(slots=True)
-class Interval:
+class ActivityInterval:
     """Statistics on the tasks that ended in one time interval.
 
     `claimed` is how many of them reached a worker, and `waited_seconds` is how long those had queued in total.
@@ -49,14 +49,14 @@ class Activity:
     `is_estimate` is True if some counts were extrapolated from a sample.
     """
 
-    intervals: list[Interval]
+    intervals: list[ActivityInterval]
     is_estimate: bool = False
 
     @property
-    def total(self) -> Interval:
+    def total(self) -> ActivityInterval:
         names = ("done", "failed", "claimed", "waited_seconds", "failed_attempts")
         sums = {name: sum(getattr(interval, name) for interval in self.intervals) for name in names}
-        return Interval(self.intervals[0].start, **sums)
+        return ActivityInterval(self.intervals[0].start, **sums)
 
 
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
@@ -65,10 +65,10 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     A task also counts as failed if it expired, or was refused because its request had grown too large or too deep.
     """
     tasks = settings.tables.tasks
-    row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()
+    row: Any = Sql(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()
     now, first, last = row
     start = (now // interval_seconds + 1 - count) * interval_seconds
-    result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
+    result = Activity([ActivityInterval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
     slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))
@@ -110,4 +110,4 @@ def _grouped(tasks: sa.Select[Any]) -> sa.Executable:
 
 def database_time(connection: sa.Connection, settings: Settings) -> float:
     """Return the current time according to the database's clock, which is used for all task timestamps."""
-    return float(Repository(Unit(connection, settings)).execute(sa.select(NOW)).scalar_one())
+    return float(Sql(Unit(connection, settings)).execute(sa.select(NOW)).scalar_one())

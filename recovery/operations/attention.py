@@ -34,19 +34,19 @@ from recovery.operations.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.failure_groups import FailureGroups
 from recovery.operations.listing import list_queues
 from recovery.operations.long_runs import LongRuns
-from recovery.operations.workload_statistics import WorkloadRepository
-from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX, WebhookRepository
-from recovery.repositories.sql.common import Repository
+from recovery.operations.workload_statistics import WorkloadSql
+from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX, WebhookSql
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.delivery.notices import of_notice
-from recovery.repositories.sql.delivery.replies import ReplyRepository
+from recovery.repositories.sql.delivery.replies import ReplySql
 from recovery.repositories.sql.entries import RESOLVE, RETRY, last_failed_at
 from recovery.repositories.sql.messages.keys import blocked_tasks
-from recovery.repositories.sql.retention.deleted_runs import DeletedRunRepository
+from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retries.put_off import is_put_off, of_last_attempt
-from recovery.repositories.sql.schedules.declarations import DeclarationRepository, is_live
-from recovery.repositories.sql.schedules.stored_schedules import ScheduleRepository, ScheduleTimeRow
+from recovery.repositories.sql.schedules.declarations import DeclarationSql, is_live
+from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql, ScheduleTimeRow
 from recovery.repositories.sql.tasks.lists import function_name, has_state
-from recovery.repositories.sql.tasks.workers import WorkerRepository
+from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.schema import WARNING, in_state, is_running
@@ -117,7 +117,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     if sender is not None:
         return Overview(finder.now, tuple(finder.failures(checked_text(sender, "sender"))))
     queues = list_queues(connection, settings, with_ended=False)
-    workers = [worker for worker in WorkerRepository(Unit(connection, settings)).seen() if worker.is_alive]
+    workers = [worker for worker in WorkerSql(Unit(connection, settings)).seen() if worker.is_alive]
     to_deliver, reply_concerns = finder.replies()
     backlogs = Backlogs(finder.workload)
     served = [status for status in queues if obstacle(status, workers) is None]
@@ -140,7 +140,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *finder.steps(),
         *reply_concerns,
         *finder.notices(queues),
-        *_refused(WebhookRepository(Unit(connection, settings))),
+        *_refused(WebhookSql(Unit(connection, settings))),
         *finder.schedules(),
         *finder.asking_schedules(queues),
         *finder.skipping_schedules(),
@@ -172,7 +172,7 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
     """Return why no worker is claiming tasks from the named queue, or None if nothing is wrong."""
-    repository = WorkerRepository(unit)
+    repository = WorkerSql(unit)
     tasks = unit.settings.tables.tasks
     any_running = sa.exists().where(
         is_running(tasks), has_state(repository.tables, states.RUNNING), tasks.c.queue == queue
@@ -217,7 +217,7 @@ def _full(queues: Sequence[QueueStatus]) -> Iterator[Concern]:
             yield Concern(kinds.QUEUE_FULL, count, sentence, suggested("limit", status.queue), status.queue)
 
 
-def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:
+def _refused(webhooks: WebhookSql) -> Iterator[Concern]:
     for name, refused in webhooks.refusals().items():
         count = len(refused)
         what = "1 delivery" if count == 1 else f"{count}{' or more' if count >= REFUSALS_MAX else ''} deliveries"
@@ -240,12 +240,12 @@ class _RowSummary(NamedTuple):
         return Concern(kind, self.total, sentence + ending, command, task_ids=self.task_ids)
 
 
-class _ConcernFinder(Repository):
+class _ConcernFinder(Sql):
     """Runs the queries that find problems for the status overview. Each problem is reported as a `Concern`."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self.workload = WorkloadRepository(unit)
+        self.workload = WorkloadSql(unit)
         self.now = self.workload.now
 
     def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
@@ -332,7 +332,7 @@ class _ConcernFinder(Repository):
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         # A schedule is orphaned if no live worker declares it, and its last task had an unknown function.
-        for name, row in sorted(DeclarationRepository(self.unit).all().rows.items()):
+        for name, row in sorted(DeclarationSql(self.unit).all().rows.items()):
             if row.last_task_id is None or row.paused is not None or is_live(row, self.now):
                 continue
             number = sa.select(inbox.c.number).where(inbox.c.task_id == row.last_task_id).scalar_subquery()
@@ -455,8 +455,8 @@ class _ConcernFinder(Repository):
             to_deliver += rows.total
             sentence = f"{_replies(rows.total)} will be delivered again after an error"
             concerns.append(rows.concern(kinds.REPLIES_RETRYING, sentence, suggested("show", rows.task_ids[0][:12])))
-        recipients = ReplyRepository(self.unit).recipients()
-        delivered_at = DeletedRunRepository(self.unit).delivered_at() if recipients else {}
+        recipients = ReplySql(self.unit).recipients()
+        delivered_at = DeletedRunSql(self.unit).delivered_at() if recipients else {}
         for name in recipients:
             had_deleted_reply = name in delivered_at and delivered_at[name] > self.now - COLLECTS_SECONDS
             if not had_deleted_reply and not self._has_recent_delivery(outbox, name):
@@ -499,14 +499,14 @@ class _ConcernFinder(Repository):
 
     def schedules(self) -> Iterator[Concern]:
         """Report the schedules that are broken, overdue, or delayed because the clock was set back."""
-        due = ScheduleRepository(self.unit).due(self.now)
+        due = ScheduleSql(self.unit).due(self.now)
         if broken := [row for row in due if row.error]:
             sentence = f"{_schedules(broken)} cannot fire: {short_error(broken[0].error or '')}"
             yield Concern(kinds.SCHEDULES_BROKEN, len(broken), sentence, suggested("schedule list"))
         if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
             sentence = f"{_schedules(late)} did not fire on time: schedules need a running worker or service"
             yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, suggested("serve"))
-        if ahead := ScheduleRepository(self.unit).ahead(self.now):
+        if ahead := ScheduleSql(self.unit).ahead(self.now):
             wait = ago(min(row.next_at for row in ahead) - self.now)
             sentence = f"{_schedules(ahead)} will not fire for {wait}, because the clock was set back"
             yield Concern(kinds.SCHEDULES_AHEAD, len(ahead), sentence, suggested("schedule unpause", ahead[0].name))
@@ -515,13 +515,13 @@ class _ConcernFinder(Repository):
         """Report the schedules that are skipping runs because their last task is waiting for a person's answer."""
         if not any(status.asked for status in queues):
             return
-        if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
+        if asking := [schedule for schedule in ScheduleSql(self.unit).all() if schedule.skips_for_question]:
             questions = [schedule.question for schedule in asking]
             yield _skipped_runs(kinds.SCHEDULES_ASKING, asking, questions, "a question is answered")
 
     def skipping_schedules(self) -> Iterator[Concern]:
         """Report the schedules that are skipping runs because their last task is still open."""
-        blocked = ScheduleRepository(self.unit).blocked_by_overlap(SKIPS_MIN)
+        blocked = ScheduleSql(self.unit).blocked_by_overlap(SKIPS_MIN)
         # `asking_schedules` reports those that are waiting for the answer to a question.
         if skipping := [schedule for schedule in blocked if schedule.question is None]:
             last_tasks = [schedule.last_task_id for schedule in skipping]

@@ -20,13 +20,13 @@ from recovery.model.overview import Concern
 from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import busy_text, slots_of
-from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
+from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, BacklogHistory
 from recovery.operations.sampling import Sample, complete_sample, is_work
-from recovery.operations.workload_statistics import MINUTE, WorkloadRepository
-from recovery.repositories.sql.common import Repository, cached_alias, first_by
-from recovery.repositories.sql.entries import TASK, Kind
+from recovery.operations.workload_statistics import MINUTE, WorkloadSql
+from recovery.repositories.sql.common import Sql, cached_alias, first_by
+from recovery.repositories.sql.entries import TASK, EntryKind
 from recovery.repositories.sql.messages.keys import SEPARATOR
-from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunRepository
+from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunSql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.lists import function_name
 from recovery.storage.backends.sql import is_same, rounded_down
@@ -67,10 +67,10 @@ class Backlog(NamedTuple):
     """True for a key whose tasks have `keep`. The summaries of deleted tasks are not broken down by key."""
 
 
-class Backlogs(Repository):
+class Backlogs(Sql):
     """Finds the backlogs that keep growing, or whose tasks will expire before they start."""
 
-    def __init__(self, workload: WorkloadRepository) -> None:
+    def __init__(self, workload: WorkloadSql) -> None:
         super().__init__(workload.unit)
         self._workload = workload
         self.now = workload.now
@@ -203,10 +203,10 @@ class Backlogs(Repository):
         # The conditions are separate so that each can use an index.
         return [self._is_blocked(queue) & self._has_busy_key(queue), is_claimable]
 
-    def _history(self, queue: str, backlog: Backlog) -> History:
+    def _history(self, queue: str, backlog: Backlog) -> BacklogHistory:
         """Build a time series of how many tasks entered and left a backlog, partly estimated from a sample."""
         tasks = self.tables.tasks
-        history = History(self.now - backlog.oldest_at)
+        history = BacklogHistory(self.now - backlog.oldest_at)
         since = waiting_since(self.tables)
         last_number = self._workload.last_number
         first_waiting = last_number
@@ -236,7 +236,7 @@ class Backlogs(Repository):
                 history.limit_to(self.now - deleted_until)
             elif backlog.key is None:
                 history.rounding_steps = MINUTE_STEPS
-                for row in DeletedRunRepository(self.unit).waits(queue, earliest):
+                for row in DeletedRunSql(self.unit).waits(queue, earliest):
                     # Counting them later in their minute would inflate the past backlog, and so hide growth.
                     start_age = int((self.now - row.minute_at) // STEP_SECONDS)
                     arrival_age = start_age + row.wait_minutes * MINUTE_STEPS
@@ -244,7 +244,7 @@ class Backlogs(Repository):
         return history
 
     def _add_earlier_runs(
-        self, history: History, sample: Sample, is_member: sa.ColumnElement[bool], wait_seconds_max: float
+        self, history: BacklogHistory, sample: Sample, is_member: sa.ColumnElement[bool], wait_seconds_max: float
     ) -> None:
         """Add to `history` the time that retried tasks and resumed workflows spent queueing for their earlier runs.
 
@@ -264,14 +264,14 @@ class Backlogs(Repository):
             is_member,
             tasks.c.available_at > tasks.c.received_at,
             run.c.claimed_at > self.now - history.steps * STEP_SECONDS,
-            previous_end.is_(None) | run.c.kind.in_((Kind.SUSPENDED.value, Kind.SLEPT.value)),
+            previous_end.is_(None) | run.c.kind.in_((EntryKind.SUSPENDED.value, EntryKind.SLEPT.value)),
         )
         runs = sample.source.join(run, is_same(run.c.number, tasks.c.number) & (run.c.subject == TASK))
         self._add(history, replace(sample, source=runs), since, run.c.claimed_at, is_counted)
 
     def _add(
         self,
-        history: History,
+        history: BacklogHistory,
         sample: Sample,
         since: sa.ColumnElement[Any],
         left_at: sa.ColumnElement[Any],

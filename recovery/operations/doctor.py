@@ -16,10 +16,10 @@ from recovery.model.overview import QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
 from recovery.repositories.sql.common import joined_by_number
-from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRepository
+from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.tasks.queries import UNREADABLE, decoded
 from recovery.repositories.sql.unit import Unit
-from recovery.repositories.sql.workflows.callers import CallerRepository
+from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.backends.sqlite.checkpoints import can_lose_commits
@@ -145,7 +145,7 @@ def _check_postgresql(connection: sa.Connection, settings: Settings) -> Iterator
 
 
 def _check_calls(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
-    callers = CallerRepository(Unit(connection, settings))
+    callers = CallerSql(Unit(connection, settings))
     remedy = "Run a worker or the service of this release for a minute. Restart any that run an earlier release."
     if count := len(callers.suspended_without_calls()):
         yield Finding("warning", f"Suspended tasks whose calls have all ended: {count}.", remedy)
@@ -154,7 +154,7 @@ def _check_calls(connection: sa.Connection, settings: Settings) -> Iterator[Find
 
 
 def _check_undelivered_replies(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
-    if held := EarlyDeletionRepository(Unit(connection, settings)).held_by_reply():
+    if held := EarlyDeletionSql(Unit(connection, settings)).held_by_reply():
         queue, recipient = held
         yield Finding(
             "warning",

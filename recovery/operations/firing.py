@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from recovery.errors import Busy, CommitUnknown, InvalidEnvelope, ReadOnly, RecoveryError, StatementFailed, Unavailable
 from recovery.model.intervals import is_interval, stored_times
 from recovery.model.messages import Ack
-from recovery.repositories.sql.schedules.stored_schedules import ScheduleRepository, ScheduleTimeRow
+from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql, ScheduleTimeRow
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
@@ -45,7 +45,7 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> FiringResu
 
     Raises Busy if another transaction has locked a schedule, but only after handling all the others.
     """
-    now, upcoming = transactions.read(lambda connection: _read_upcoming(ScheduleRepository(Unit(connection, settings))))
+    now, upcoming = transactions.read(lambda connection: _read_upcoming(ScheduleSql(Unit(connection, settings))))
     began = time.monotonic()
     acks = []
     busy = None
@@ -69,7 +69,7 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> FiringResu
     return FiringResult([ack for ack in acks if ack], min(waits) - spent_seconds)
 
 
-def _read_upcoming(schedules: ScheduleRepository) -> tuple[float, list[ScheduleTimeRow]]:
+def _read_upcoming(schedules: ScheduleSql) -> tuple[float, list[ScheduleTimeRow]]:
     now = schedules.now()
     return now, schedules.upcoming(now)
 
@@ -77,7 +77,7 @@ def _read_upcoming(schedules: ScheduleRepository) -> tuple[float, list[ScheduleT
 def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow, noticed_at: float) -> Ack | None:
     try:
         return transactions.write(
-            lambda connection: ScheduleRepository(Unit(connection, settings)).fire(row.name, noticed_at),
+            lambda connection: ScheduleSql(Unit(connection, settings)).fire(row.name, noticed_at),
             repeatable=True,
             row_lock_seconds=ROW_LOCK_SECONDS,
         )
@@ -87,7 +87,7 @@ def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow, 
         reason = str(error) if isinstance(error, RecoveryError) else f"It cannot be read ({type(error).__name__})."
 
     def record_error(connection: sa.Connection) -> None:
-        ScheduleRepository(Unit(connection, settings)).record_error(row.name, row.next_at, reason)
+        ScheduleSql(Unit(connection, settings)).record_error(row.name, row.next_at, reason)
 
     if reason != row.error:
         with suppress(StatementFailed):  # If the error cannot be recorded, the schedule is reported as late.

@@ -36,7 +36,7 @@ class Growth(NamedTuple):
     start_rate: float
 
 
-class History:
+class BacklogHistory:
     """A time series of how many tasks joined and left a backlog, used to tell whether it is growing.
 
     Each list has one count per `STEP_SECONDS`, oldest first, and covers at least a day.

@@ -14,11 +14,11 @@ from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.limits.start_limits import LimitRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.limits.start_limits import LimitSql
 from recovery.repositories.sql.retries.put_off import waiting_since
-from recovery.repositories.sql.tasks.lists import ListRepository
-from recovery.repositories.sql.tasks.workers import WorkerRepository
+from recovery.repositories.sql.tasks.lists import ListSql
+from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
@@ -29,14 +29,14 @@ ID_CHARACTERS_MIN: Final = 8
 
 
 def list_tasks(connection: sa.Connection, settings: Settings, wanted: TaskFilter, **page: Any) -> list[Task]:
-    """Return the tasks that match a filter. This wraps `ListRepository.tasks` for backward compatibility."""
-    return ListRepository(Unit(connection, settings)).tasks(wanted, **page)
+    """Return the tasks that match a filter. This wraps `ListSql.tasks` for backward compatibility."""
+    return ListSql(Unit(connection, settings)).tasks(wanted, **page)
 
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:
     """Return the task counts of each queue. With `with_ended=False`, ended tasks are not counted, which is faster."""
     tasks = settings.tables.tasks
-    repository = Repository(Unit(connection, settings))
+    repository = Sql(Unit(connection, settings))
     is_claimed = is_running(tasks) & (tasks.c.lease_until > NOW_ONCE)
     is_waiting = sa.not_(is_claimed) & (tasks.c.available_at <= NOW_ONCE)
     count = sa.func.count()
@@ -51,8 +51,8 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
     queues = {row.queue: row for row in rows}
     parked = _parked_counts(connection, tasks)
     ended = _ended_counts(connection, settings.tables) if with_ended else {}
-    paused = WorkerRepository(Unit(connection, settings)).pauses()
-    limits = LimitRepository(Unit(connection, settings)).all()
+    paused = WorkerSql(Unit(connection, settings)).pauses()
+    limits = LimitSql(Unit(connection, settings)).all()
     return [
         QueueStatus(
             queue=name,

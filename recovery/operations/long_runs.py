@@ -14,8 +14,8 @@ from recovery.model.durations import ago, span
 from recovery.model.messages import Task
 from recovery.model.overview import EXAMPLES_MAX, Concern
 from recovery.model.suggestions import suggested
-from recovery.operations.workload_statistics import HOUR, Runs, WorkloadRepository
-from recovery.repositories.sql.common import Repository
+from recovery.operations.workload_statistics import HOUR, FunctionRuns, WorkloadSql
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.tasks.lists import function_name, has_state
 from recovery.storage.schema import is_running
 
@@ -28,10 +28,10 @@ SEARCHED_TASKS_MAX: Final = 1_000_000
 """The maximum number of recent tasks to scan when looking for past runs of a rarely used function."""
 
 
-class LongRuns(Repository):
+class LongRuns(Sql):
     """Finds the running tasks that seem to hang."""
 
-    def __init__(self, workload: WorkloadRepository) -> None:
+    def __init__(self, workload: WorkloadSql) -> None:
         super().__init__(workload.unit)
         self._workload = workload
         self.now = workload.now
@@ -68,7 +68,7 @@ class LongRuns(Repository):
         # To save queries, read the usual run times only if some task has shown no progress for a minute.
         usual = self._workload.usual_runs(sorted({queue for queue, _ in inactive})) if inactive else {}
         for (queue, function), rows in inactive.items():
-            runs = usual.get((queue, function), Runs())
+            runs = usual.get((queue, function), FunctionRuns())
             limit: float = HOUR
             usually = "is not known to take that long"
             if len(runs.seconds) >= USUAL_RUNS_MIN:
@@ -113,7 +113,7 @@ class LongRuns(Repository):
         return max(durations) if len(durations) == USUAL_RUNS_MIN else 0.0
 
 
-def _hang_threshold_seconds(runs: Runs) -> float:
+def _hang_threshold_seconds(runs: FunctionRuns) -> float:
     """Return the number of seconds without progress after which a task counts as hung, based on past run times."""
     return max(
         MEDIAN_FACTOR * (runs.percentile(50) or 0),

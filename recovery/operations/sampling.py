@@ -16,7 +16,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
-from recovery.repositories.sql.common import Repository, cached_alias, first_by
+from recovery.repositories.sql.common import Sql, cached_alias, first_by
 from recovery.repositories.sql.entries import first_claimed_at, is_failed_attempt
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values, rounded_down
@@ -52,7 +52,7 @@ class Sample:
         return weighted.offset(sa.literal_column("0")) if self.is_estimate else weighted
 
 
-class Sampler(Repository):
+class Sampler(Sql):
     """Picks the tasks from which statistics are estimated, to avoid reading the whole table."""
 
     def samples(self, first: int, last: int, exact_count: int, probe_count: int) -> Iterator[Sample]:

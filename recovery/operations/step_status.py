@@ -18,7 +18,7 @@ from recovery.model.messages import function_of
 from recovery.model.secrets import MASK, SECRET_NAME, masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.retries.retry_plans import RetryPlan
 from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.workflows.step_calls import TEXT_CHARACTERS, StepCallRow, step_rows
@@ -140,7 +140,7 @@ def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: Retry
     )
 
 
-def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepStatus]:
+def uncertain_calls(repository: Sql, plan: RetryPlan) -> Iterator[StepStatus]:
     """Yield the child tasks that were meant to run only once, but that retrying their workflow would run again."""
     uncertain = {call.task_id for call in plan.uncertain_calls()}
     for caller in plan.walk():

@@ -16,12 +16,12 @@ from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import longest_earlier_run
-from recovery.repositories.sql.retention.deleted_runs import DeletedRunRepository
+from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.tasks.lists import function_name
 from recovery.repositories.sql.tasks.time_ranges import number_range
-from recovery.repositories.sql.tasks.workers import WorkerRepository
+from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
@@ -39,7 +39,7 @@ BACKLOGS_MAX: Final = 3
 
 
 @dataclass(slots=True)
-class Runs:
+class FunctionRuns:
     """Statistics on the ended tasks of one task function. `seconds` has the run times of sampled successful tasks."""
 
     done: float = 0
@@ -78,10 +78,10 @@ class Runs:
 def workload(connection: sa.Connection, settings: Settings) -> Workload:
     """Return each queue's throughput over the last minute, and each function's statistics over the last hour."""
     unit = Unit(connection, settings)
-    return WorkloadRepository(unit).workload(WorkerRepository(unit).seen())
+    return WorkloadSql(unit).workload(WorkerSql(unit).seen())
 
 
-class WorkloadRepository(Repository):
+class WorkloadSql(Sql):
     """Computes throughput and run time statistics from a sample of the tasks."""
 
     def __init__(self, unit: Unit) -> None:
@@ -110,7 +110,7 @@ class WorkloadRepository(Repository):
 
         A queue is omitted if those tasks would have been deleted by now anyway.
         """
-        latest = DeletedRunRepository(self.unit).deleted_until()
+        latest = DeletedRunSql(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
 
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
@@ -140,13 +140,13 @@ class WorkloadRepository(Repository):
                 is_estimate |= sample.is_estimate
         return arrived, ended, is_estimate
 
-    def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
+    def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], FunctionRuns]:
         """Return the run times of a sample of successful tasks, grouped by queue and function."""
         tasks = self.tables.tasks
         earlier_run = sa.case((tasks.c.fence > 1, longest_earlier_run(self.tables)))
         runs = self._runs(tasks.c.number, tasks.c.queue, earlier_run)
         runs = runs.where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
-        usual = defaultdict[tuple[str, str | None], Runs](Runs)
+        usual = defaultdict[tuple[str, str | None], FunctionRuns](FunctionRuns)
         seen_numbers = set()
         for sample in self._samples:
             for function, seconds, number, queue, earlier_seconds, _ in self._read(sample, runs):
@@ -161,7 +161,7 @@ class WorkloadRepository(Repository):
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
         """Return per-minute counts and run times for tasks that no longer exist because of their `keep` option."""
         affected = [queue for queue in queues if queue in self.deleted_until]
-        return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
+        return DeletedRunSql(self.unit).minutes(affected, since) if affected else ()
 
     def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
         """Count the tasks that succeeded in the last `seconds`, by queue and function, including deleted tasks."""
@@ -190,7 +190,7 @@ class WorkloadRepository(Repository):
             if sampled_rows := self._read(sample, recent.where(tasks.c.state.concat("").in_(sampled))):
                 rows += sampled_rows
                 is_estimate |= sample.is_estimate
-        functions = defaultdict[str, Runs](Runs)
+        functions = defaultdict[str, FunctionRuns](FunctionRuns)
         for function, seconds, state, weight in rows:
             if function is not None:
                 functions[function].add(state, seconds, weight)

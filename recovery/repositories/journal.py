@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from recovery.model.messages import Transition
-from recovery.repositories.sql.public import PublicRepository
+from recovery.repositories.sql.public import PublicMethods
 from recovery.repositories.sql.tasks.history import (
     history_of,
 )
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
 
 
-class JournalRepository(PublicRepository):
+class JournalRepository(PublicMethods):
     """Reads the history of tasks in your transaction."""
 
     def of(self, task_id: str) -> list[Transition]:
         """Return the state changes of a task and its reply, oldest first. The list is empty for an unknown id."""
 
         def read(unit: Unit) -> list[Transition]:
-            row = LookupRepository(unit).stored(task_id)
+            row = LookupSql(unit).stored(task_id)
             return [] if row is None else list(history_of(unit, row, as_task(row)).timeline())
 
         return self._units.read(read, by_index=True)

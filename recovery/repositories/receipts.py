@@ -11,14 +11,14 @@ from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.model.messages import Receipt
 from recovery.repositories.sql.delivery.effects import (
     Apply,
-    EffectRepository,
+    EffectSql,
 )
-from recovery.repositories.sql.public import PublicRepository
+from recovery.repositories.sql.public import PublicMethods
 from recovery.storage import backends
 from recovery.storage.callers.execution_options import set_plain_options
 
 
-class ReceiptRepository(PublicRepository):
+class ReceiptRepository(PublicMethods):
     """Stores the receipts of replies in your transaction, so that each reply takes effect once."""
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
@@ -33,16 +33,16 @@ class ReceiptRepository(PublicRepository):
         """
         apply = _wrap_schema_errors(apply)
         return self._units.write(
-            lambda unit: EffectRepository(unit).accept(reply_id, payload, apply), repeatable=True, by_index=False
+            lambda unit: EffectSql(unit).accept(reply_id, payload, apply), repeatable=True, by_index=False
         )
 
     def seen(self, reply_id: str) -> bool:
         """Return whether a receipt is stored for this reply."""
-        return self._units.read(lambda unit: EffectRepository(unit).seen(reply_id), by_index=True)
+        return self._units.read(lambda unit: EffectSql(unit).seen(reply_id), by_index=True)
 
     def effect_count(self) -> int:
         """Return how many distinct replies have been accepted, not counting those whose receipts were deleted."""
-        return self._units.read(lambda unit: EffectRepository(unit).effect_count())
+        return self._units.read(lambda unit: EffectSql(unit).effect_count())
 
 
 def check_apply(apply: object) -> None:

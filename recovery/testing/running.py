@@ -26,7 +26,7 @@ from recovery.model.messages import Claim, Payload, Task
 from recovery.queue import PrincipalMethods, Queue, database_runtime
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
-from recovery.repositories.sql.limits.start_limits import LimitRepository
+from recovery.repositories.sql.limits.start_limits import LimitSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
@@ -259,7 +259,7 @@ class _RequestState(_DrainingState):
     def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
         """Map each throttled queue to the number of seconds until it may start another task."""
         rows = database_runtime(self.queue).read(
-            lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
+            lambda connection: LimitSql(Unit(connection, self.queue.settings)).of_queues(queues)
         )
         return {name: row.readiness()[1] or 0.0 for name, row in rows.items() if row.free_slots() and not row.starts()}
 

@@ -10,7 +10,7 @@ import pytest
 from recovery import AsyncQueue, Misconfigured, Queue, Unavailable, migrate
 from recovery.agents.coding.agent import AgentHandler
 from recovery.agents.command import CommandHandler, result_of
-from recovery.agents.mcp import Role, Session
+from recovery.agents.mcp import McpSession, Role
 from recovery.worker import Worker
 from tests.plugins.agents import git
 from tests.plugins.commands import on_sqlite, wait_for
@@ -214,7 +214,7 @@ def in_session(url, conversation):
 
     async def run():
         async with AsyncQueue.open(url, principal="coder") as queue:
-            session = Session(queue, Role("coder", ("publish",), "default"))
+            session = McpSession(queue, Role("coder", ("publish",), "default"))
             await session.begin()
             with session._file:
                 await conversation(session)

@@ -19,7 +19,7 @@ import sqlalchemy as sa
 from recovery import ManualClock, Message, Queue, open_engine
 from recovery.model.exchange import Action, Demand, Exchange, Update
 from recovery.operations.totals import Totals
-from recovery.repositories.sql.readiness import ReadinessRepository
+from recovery.repositories.sql.readiness import ReadinessSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.worker.dispatcher import Dispatcher
@@ -243,13 +243,13 @@ def dispatch(measure, queue, clock):
 def watch(measure, queue, task_ids):
     def look(method, names):
         def read(connection):
-            return method(ReadinessRepository(Unit(connection, queue.settings)), names)
+            return method(ReadinessSql(Unit(connection, queue.settings)), names)
 
         return queue.runtime.transactions.read(read, by_index=True)
 
-    measure("watch queues", look, ReadinessRepository.of_queues, QUEUES)
-    measure("watch replies", look, ReadinessRepository.of_recipients, ["", "me", "nobody"])
-    measure("watch tasks", look, ReadinessRepository.of_tasks, task_ids)
+    measure("watch queues", look, ReadinessSql.of_queues, QUEUES)
+    measure("watch replies", look, ReadinessSql.of_recipients, ["", "me", "nobody"])
+    measure("watch tasks", look, ReadinessSql.of_tasks, task_ids)
 
 
 @pytest.fixture

@@ -122,5 +122,16 @@ def test_a_moved_module_has_its_names():
     assert gone == []
 
 
+def test_the_inner_repositories_of_0_5_0_keep_their_names():
+    from recovery.repositories.base import Repository
+    from recovery.repositories.tasks.claims import ClaimRepository as AtItsOldPath
+
+    from recovery.repositories import ClaimRepository, MessageRepository, Unit
+
+    assert ClaimRepository is AtItsOldPath
+    assert issubclass(MessageRepository, Repository)
+    assert inspect.isclass(Unit)
+
+
 if __name__ == "__main__":
     print("\n".join(sorted(set(surface()))))  # noqa: T201

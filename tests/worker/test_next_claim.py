@@ -8,7 +8,7 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
-from recovery.repositories.sql.tasks.claims import ClaimRepository
+from recovery.repositories.sql.tasks.claims import ClaimSql
 from recovery.testing import sent
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
@@ -83,14 +83,14 @@ def test_9_17_nothing_is_prepared_on_a_connection_with_client_cursors(shop):
 
 
 def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
-    lock_more = ClaimRepository._lock_more
+    lock_more = ClaimSql._lock_more
 
     def fail_in_session(repository, *arguments):
         if repository.connection.engine is shop.engine:
             repository.connection.exec_driver_sql("SELECT * FROM missing")
         return lock_more(repository, *arguments)
 
-    states, claimed = work(shop, lambda _: monkeypatch.setattr(ClaimRepository, "_lock_more", fail_in_session))
+    states, claimed = work(shop, lambda _: monkeypatch.setattr(ClaimSql, "_lock_more", fail_in_session))
     assert (states, shop.points()) == (["done"] * COUNT, list(range(COUNT)))
     assert max(claimed) == WARM
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from recovery import ManualClock, Message, Queue, migrate
 from recovery.model.logs import Log
 from recovery.queue import database_runtime
-from recovery.repositories.sql.tasks.lookups import LookupRepository
-from recovery.repositories.sql.tasks.task_logs import LogRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
+from recovery.repositories.sql.tasks.task_logs import LogSql
 from recovery.repositories.sql.unit import Unit
 from recovery.testing import run_claimable
 from tests.plugins.browser import chromium
@@ -49,7 +49,7 @@ def report(queue, claim, log):
 
     def add(connection):
         unit = Unit(connection, queue.settings)
-        LogRepository(unit).add([(LookupRepository(unit).stored(claim.task_id), log)])
+        LogSql(unit).add([(LookupSql(unit).stored(claim.task_id), log)])
 
     database_runtime(queue).transactions.write(add)
 

@@ -45,7 +45,7 @@ class CannotStart(Exception):
     """Raised if the agent lacks a required feature: the protocol version, a session mode, or resuming sessions."""
 
 
-class Client:
+class AcpClient:
     """Receives an agent's calls: prints its progress, and answers when it asks for permission to use a tool.
 
     ACP also lets a client offer file and terminal access to the agent. This client offers neither.
@@ -109,7 +109,7 @@ class Turn:
     def __init__(self, options: argparse.Namespace, process: asyncio.subprocess.Process) -> None:
         self._options = options
         self._process = process
-        self._client = Client(options.allow, has_tools=options.server is not None)
+        self._client = AcpClient(options.allow, has_tools=options.server is not None)
         self._agent = acp.connect_to_agent(cast("acp.Client", self._client), process.stdin, process.stdout)
         self._stage = "start"
 

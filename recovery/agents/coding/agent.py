@@ -18,7 +18,7 @@ from recovery import handlers
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
 from recovery.agents.coding.checks import Check, check_ready_to_commit, end_checks, explain_timeout, failure_of
-from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, History, prompt_of
+from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, ConversationHistory, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
 from recovery.agents.coding.git import OTHER_REPOSITORY, as_commit
@@ -445,7 +445,7 @@ class AgentHandler:
         """
         task = self._queue.task(claim.task_id)
         parent = self._queue.task(task.parent) if task and task.parent else None
-        if earlier := list(History(self._queue, claim, self._name).done_tasks()):
+        if earlier := list(ConversationHistory(self._queue, claim, self._name).done_tasks()):
             parent = earlier[-1]
         return parent.result if parent and isinstance(parent.result, dict) else {}
 

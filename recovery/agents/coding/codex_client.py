@@ -92,7 +92,7 @@ class OldSettingsError(Exception):
     """Raised if a resumed Codex conversation kept its old settings instead of using the worker's current ones."""
 
 
-class Turn:
+class CodexTurn:
     """Opens a Codex conversation, and sends it one prompt.
 
     Calls to the Codex library block, so they are made in background threads.
@@ -265,7 +265,7 @@ def main() -> NoReturn:
     parser.add_argument("--session", help="the thread to resume")
     parser.add_argument("--allow", action="append", default=[], help="a kind of approval that is given")
     split = sys.argv.index("--")
-    turn = Turn(parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :])
+    turn = CodexTurn(parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :])
     code = turn.run(sys.stdin.buffer.read().decode())
     with PRINTING:
         os._exit(code)  # The supervisor terminates any remaining processes.

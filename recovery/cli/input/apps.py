@@ -36,7 +36,7 @@ from recovery.storage.settings import (
 )
 from recovery.storage.urls import database_of, read_url
 from recovery.worker.loop import logger
-from recovery.worker.pool.processes import Job, Note, Processes
+from recovery.worker.pool.processes import Job, Processes, ProcessNote
 
 WAIT_SECONDS: Final = 0.05
 PLACE_BYTES: Final = 1_000_000
@@ -63,7 +63,7 @@ imported_apps: Final[dict[str, App]] = {}
 """The App whose `work` method is running, by the name that stands for it after `--app`."""
 
 
-class Place(NamedTuple):
+class AppPlace(NamedTuple):
     """The URL of a database or service, together with the `Queue.open` arguments to use for it."""
 
     url: str
@@ -85,7 +85,7 @@ class ServedApp:
         self,
         name: str,
         queues: Sequence[str] | None,
-        flags: Place,
+        flags: AppPlace,
         *,
         is_url_named: bool,
         on_start: Callable[[str], None],
@@ -96,9 +96,9 @@ class ServedApp:
         # The URL and settings that the command would use without an App.
         self._flags = flags
         self._is_url_named = is_url_named
-        self._note = Note(PLACE_BYTES)
+        self._note = ProcessNote(PLACE_BYTES)
         self._app: App | None = None
-        self._place: Place | None = None
+        self._place: AppPlace | None = None
         self._shell_url = url_in_environment()
         self._must_compare = False
         self._session_urls: list[str] = []
@@ -134,7 +134,7 @@ class ServedApp:
             self._on_start(place.url)
         return app
 
-    def find_place(self, app: App) -> Place:
+    def find_place(self, app: App) -> AppPlace:
         """Return the database URL and settings that a worker should use for an App. Raises Misconfigured."""
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
         self.sending_url = self._url_of_senders(app)
@@ -144,7 +144,7 @@ class ServedApp:
         """Return whether connecting to the database needs credentials or TLS settings that only the App's code has."""
         return self._wait_for_place().needs_app
 
-    def _wait_for_place(self) -> Place:
+    def _wait_for_place(self) -> AppPlace:
         """Wait until the first worker process has chosen the database, and return its URL and settings."""
         while self._place is None:
             if data := self._note.read():
@@ -210,7 +210,7 @@ class ServedApp:
         hidden_url = "" if self._shell_url == self._flags.url else self._shell_url
         return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
-    def _with_credentials(self, app: App, place: Place) -> Place:
+    def _with_credentials(self, app: App, place: AppPlace) -> AppPlace:
         """Return `place`, set up to connect with the credentials and TLS settings of the App's SQLAlchemy engine.
 
         Raises Misconfigured if the worker would end up with weaker TLS settings than the App.
@@ -256,7 +256,7 @@ class ServedApp:
         factories = (app.session if route.session is True else route.session for route, _ in task_functions(served))
         return list(dict.fromkeys(factory for factory in factories if callable(factory)))
 
-    def _place_of(self, app: App) -> Place:
+    def _place_of(self, app: App) -> AppPlace:
         url = self._flags.url if self._is_url_named else None
         settings = dict(app.database.settings)
         if url is None and app.database.url is not None:
@@ -268,9 +268,9 @@ class ServedApp:
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
         flags = {name: value for name, value in self._flags.settings.items() if value not in (None, "")}
-        return Place(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
+        return AppPlace(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
 
-    def _set_default_place(self, place: Place) -> None:
+    def _set_default_place(self, place: AppPlace) -> None:
         """Make the chosen database this process's default, for `Queue.open()` and for hints that suggest a command."""
         self._place = place
         if place.settings.get("schema"):
@@ -282,7 +282,7 @@ class ServedApp:
         hide_urls(place.url)
 
 
-def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
+def place_of_app(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:
     """Import an App, and return the database that `recovery work` would use for it. Raises Misconfigured."""
     with redirect_stdout(sys.stderr):
         app = load_app(name)
@@ -298,14 +298,14 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
     return place
 
 
-def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -> Place:
+def place_of_app_in_subprocess(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:
     """Return the database that `recovery work` would use for an App. Raises Misconfigured.
 
     The App is imported in a subprocess, so that workers forked later do not inherit an outdated copy of its code.
     """
-    answer = Note(PLACE_BYTES)
+    answer = ProcessNote(PLACE_BYTES)
 
-    def find(_: Note) -> int:
+    def find(_: ProcessNote) -> int:
         try:
             answer.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_named)))
         except RecoveryError as error:
@@ -315,7 +315,7 @@ def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -
     Processes([Job(find)], grace_seconds=0, once=True).run()
     if not (data := answer.read()):
         raise Misconfigured(f"The import of {name} has ended its process.")
-    place: Place | str = pickle.loads(data)
+    place: AppPlace | str = pickle.loads(data)
     if isinstance(place, str):
         raise Misconfigured(place)
     if place.needs_app and not is_url_named:
@@ -323,12 +323,12 @@ def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -
     return place
 
 
-def limits_of(place: Place) -> dict[str, Any]:
+def limits_of(place: AppPlace) -> dict[str, Any]:
     """Return the limits that an App sets, as arguments for `Queue.open`."""
     return {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
 
 
-def settings_for_options(place: Place) -> dict[str, Any]:
+def settings_for_options(place: AppPlace) -> dict[str, Any]:
     """Convert an App's limits, such as its retention period, to values for the matching command-line options."""
     limits = limits_of(place)
     settings = Settings(**limits)

@@ -10,16 +10,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from recovery.cli.command import Options
+from recovery.cli.command import CommandOptions
 from recovery.cli.commands.work import WorkOptions
 from recovery.cli.options import with_variables
 from recovery.cli.output.terminal import print_error
 from recovery.cli.up.output import Output
 from recovery.errors import RecoveryError
-from recovery.worker.pool.processes import KILL_SECONDS, POLL_SECONDS, Job, Note, Processes
+from recovery.worker.pool.processes import KILL_SECONDS, POLL_SECONDS, Job, Processes, ProcessNote
 
 REPAIR_SECONDS: Final = 3.0
-Kind_co = TypeVar("Kind_co", bound=Options, covariant=True)
+Kind_co = TypeVar("Kind_co", bound=CommandOptions, covariant=True)
 
 
 @dataclass(frozen=True)
@@ -53,14 +53,14 @@ class Members(Processes):
 
     _is_urgent = False
 
-    def __init__(self, members: Sequence[Member[Options]], remark: str = "") -> None:
+    def __init__(self, members: Sequence[Member[CommandOptions]], remark: str = "") -> None:
         # This is appended to the error message of a member that is about to be restarted.
         self._remark = remark
         self._names = {Job(partial(self._run, member), restarts=member.restarts): member.name for member in members}
         graces = [member.options.grace for member in members if isinstance(member.options, WorkOptions)]
         super().__init__(list(self._names), grace_seconds=max(graces, default=0) + KILL_SECONDS)
 
-    def _run(self, member: Member[Options], _: Note) -> int:
+    def _run(self, member: Member[CommandOptions], _: ProcessNote) -> int:
         try:
             with member.applied() as options:  # Run without exec, so that no password appears in the process list.
                 return options.run()
@@ -86,11 +86,11 @@ class Members(Processes):
 class NamedMembers(Members):
     """Runs each command of `recovery up` in its own process, and prefixes its output lines with the command's name."""
 
-    def __init__(self, members: Sequence[Member[Options]]) -> None:
+    def __init__(self, members: Sequence[Member[CommandOptions]]) -> None:
         self._output = Output([member.name for member in members])
         super().__init__(members)
 
-    def _run(self, member: Member[Options], note: Note) -> int:
+    def _run(self, member: Member[CommandOptions], note: ProcessNote) -> int:
         self._output.redirect_output(member.name)
         return super()._run(member, note)
 

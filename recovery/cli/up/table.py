@@ -15,17 +15,17 @@ from typing import Any, Final, TypeVar
 
 import typer
 
-from recovery.cli.command import Options, command_of
+from recovery.cli.command import CommandOptions, command_of
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.model.encoding.parsing import parser_limit_error
 
 ENVIRONMENT: Final = "env"
 PATHS: Final = ("FILE", "FOLDER")
-Kind = TypeVar("Kind", bound=Options)
+Kind = TypeVar("Kind", bound=CommandOptions)
 
 
 @cache
-def parameters_of(kind: type[Options]) -> dict[str, Any]:
+def parameters_of(kind: type[CommandOptions]) -> dict[str, Any]:
     """Return a command's options and arguments, keyed by their TOML key (`pause-after` for `--pause-after`)."""
     return {
         max(parameter.opts, key=len).removeprefix("--"): parameter
@@ -71,7 +71,7 @@ def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
 
 
 def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes) -> Kind | None:
-    """Build a command's `Options` from a TOML table, ignoring unknown keys.
+    """Build a command's `CommandOptions` from a TOML table, ignoring unknown keys.
 
     Append any validation errors to `mistakes`. Return the options only if that list is empty, and None otherwise.
     """
@@ -95,7 +95,7 @@ def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes
     return None if mistakes else command.callback(**context.params)
 
 
-def key_of(kind: type[Options], field: str) -> str:
+def key_of(kind: type[CommandOptions], field: str) -> str:
     """Convert an option's Python name to its TOML key, such as `pause_after` to `pause-after`.
 
     An unknown name is returned unchanged.
@@ -103,7 +103,7 @@ def key_of(kind: type[Options], field: str) -> str:
     return next((key for key, parameter in parameters_of(kind).items() if parameter.name == field), field)
 
 
-def replace_flags_with_keys(kind: type[Options], sentence: str) -> str:
+def replace_flags_with_keys(kind: type[CommandOptions], sentence: str) -> str:
     """Rewrite an error message so that it refers to TOML keys instead of command-line flags."""
     sentence = sentence.replace("after --.", "with --program.").replace("after two dashes", "in --program")
     sentence = re.sub(r"(?<=for example: )-- (.+)", lambda words: json.dumps(words[1].split()), sentence)

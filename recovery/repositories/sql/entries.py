@@ -13,7 +13,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.repositories.sql.common import Repository, first_by
+from recovery.repositories.sql.common import Sql, first_by
 from recovery.repositories.sql.rows import LeaseRow, NumberedRow, StoredTaskRow, TaskRow
 from recovery.storage.backends.sql import is_same
 from recovery.storage.clock import NOW_ONCE
@@ -60,7 +60,7 @@ UNPAUSE: Final = "unpause:"
 """A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
 
 
-class Kind(StrEnum):
+class EntryKind(StrEnum):
     """The ways in which an attempt can end, as recorded in a journal entry."""
 
     # The kind cannot be derived from the entry's reason, which may be text written by a user.
@@ -82,13 +82,13 @@ class Kind(StrEnum):
 
 
 KIND_BY_REASON: Final = {
-    states.RELEASED: Kind.RELEASED,
-    states.RESTORED: Kind.RELEASED,
-    states.LEASE_EXPIRED: Kind.LEASE_EXPIRED,
-    states.DELIVERY_LEASE_EXPIRED: Kind.LEASE_EXPIRED,
-    states.RESUMED: Kind.RESUMED,
+    states.RELEASED: EntryKind.RELEASED,
+    states.RESTORED: EntryKind.RELEASED,
+    states.LEASE_EXPIRED: EntryKind.LEASE_EXPIRED,
+    states.DELIVERY_LEASE_EXPIRED: EntryKind.LEASE_EXPIRED,
+    states.RESUMED: EntryKind.RESUMED,
 }
-"""Maps a reason to a `Kind`, for entries that version 0.1.0 (revision 0001) wrote without a kind."""
+"""Maps a reason to a `EntryKind`, for entries that version 0.1.0 (revision 0001) wrote without a kind."""
 
 
 class EntryRow(NumberedRow):
@@ -112,9 +112,9 @@ class TimedEntryRow(EntryRow):
 def kind_of(entry: EntryRow) -> str:
     """Return how the attempt in a journal entry ended, such as `failed` or `released`.
 
-    A newer release may have written a value that is not in the `Kind` enum.
+    A newer release may have written a value that is not in the `EntryKind` enum.
     """
-    return str(entry.kind or KIND_BY_REASON.get(entry.reason, Kind.FAILED))
+    return str(entry.kind or KIND_BY_REASON.get(entry.reason, EntryKind.FAILED))
 
 
 def comment_of(journal: sa.Table, number: sa.ColumnElement[int]) -> sa.ScalarSelect[str]:
@@ -122,7 +122,7 @@ def comment_of(journal: sa.Table, number: sa.ColumnElement[int]) -> sa.ScalarSel
     return sa.select(journal.c.reason).where(journal.c.number == number, journal.c.subject == COMMENT).scalar_subquery()
 
 
-class JournalEntryRepository(Repository):
+class JournalEntrySql(Sql):
     """Adds and reads journal entries."""
 
     def add(
@@ -132,7 +132,7 @@ class JournalEntryRepository(Repository):
         reason: str,
         *,
         ended_at: float | None = None,
-        kind: Kind = Kind.FAILED,
+        kind: EntryKind = EntryKind.FAILED,
     ) -> None:
         """Record in the journal that an attempt has ended for each of these tasks or replies.
 
@@ -141,7 +141,7 @@ class JournalEntryRepository(Repository):
         self.add_each(subject, [(row, reason, kind) for row in rows], ended_at=ended_at)
 
     def add_each(
-        self, subject: str, ended: Sequence[tuple[LeaseRow, str, Kind]], *, ended_at: float | None = None
+        self, subject: str, ended: Sequence[tuple[LeaseRow, str, EntryKind]], *, ended_at: float | None = None
     ) -> None:
         """Record the end of several attempts in the journal, each with its own reason."""
         attempts = [
@@ -165,7 +165,7 @@ class JournalEntryRepository(Repository):
         self.add_actions(subject, [row], by, why)
 
     def add_actions(
-        self, subject: str, rows: Sequence[LeaseRow], by: str | None, why: str | None, kind: Kind | None = None
+        self, subject: str, rows: Sequence[LeaseRow], by: str | None, why: str | None, kind: EntryKind | None = None
     ) -> None:
         """Record in the journal who acted on several locked tasks or replies (for example, cancelled them), and why."""
         action = {"subject": subject, "owner": by or "", "reason": why or "", "kind": kind and kind.value}
@@ -250,7 +250,7 @@ def last_failed_at(tables: Tables, *, is_first_attempt: bool = False) -> sa.Colu
 def is_failed_attempt(tables: Tables) -> sa.ColumnElement[bool]:
     """Build the condition that a journal entry records a task's failed attempt. A final failure has no entry."""
     journal = tables.journal
-    has_failed = (journal.c.kind == Kind.FAILED.value) | (journal.c.kind == Kind.LEASE_EXPIRED.value)
+    has_failed = (journal.c.kind == EntryKind.FAILED.value) | (journal.c.kind == EntryKind.LEASE_EXPIRED.value)
     return is_same(journal.c.number, tables.tasks.c.number) & (journal.c.subject == TASK) & has_failed
 
 
@@ -260,7 +260,7 @@ def longest_earlier_run(tables: Tables) -> sa.ScalarSelect[Any]:
     A run lasts from a claim until the workflow next waits or sleeps.
     """
     journal = tables.journal
-    is_wait = (journal.c.kind == Kind.SUSPENDED.value) | (journal.c.kind == Kind.SLEPT.value)
+    is_wait = (journal.c.kind == EntryKind.SUSPENDED.value) | (journal.c.kind == EntryKind.SLEPT.value)
     longest = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at))
     return longest.where(
         journal.c.number == tables.tasks.c.number, journal.c.subject == TASK, is_wait

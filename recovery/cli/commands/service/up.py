@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import typer
 
 from recovery import migrate
-from recovery.cli.command import Options, command_of
+from recovery.cli.command import CommandOptions, command_of
 from recovery.cli.commands.service.serve import HOST, PORT, AllowHost, Host, LeaseSeconds, Port, ServeOptions
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.input.apps import Place, place_of_app_in_subprocess, settings_for_options
+from recovery.cli.input.apps import AppPlace, place_of_app_in_subprocess, settings_for_options
 from recovery.cli.input.limits import without_none
 from recovery.cli.options import (
     DATABASE,
@@ -85,7 +85,7 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
     """Return the HTTP service's options, adjusted to use the App's database and settings if the user named an App."""
     names = _work_options(context, service).app if context.args else None
-    place = Place(service.url, {"table_prefix": service.table_prefix})
+    place = AppPlace(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or bool(url_in_environment())
     default_name = None if context.params["url"] else app_in_environment()
     if name := (names[0] if names else default_name):
@@ -109,7 +109,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
 
     This starts the HTTP service. If the command line has `recovery work` options, it starts workers too.
     """
-    workers: list[Member[Options]] = []
+    workers: list[Member[CommandOptions]] = []
     if context.args:
         work = _work_options(context, service)
         # Inherit the limits that the service took from RECOVERY_APP, so that the App's tasks are not purged early.
@@ -123,7 +123,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
     if mistakes := service.mistakes():
         raise mistakes[0]
     # The handler is not validated here. Other machines rely on the service, and a broken handler may be fixed later.
-    members = [Member[Options]("serve", service, is_essential=True), *workers]
+    members = [Member[CommandOptions]("serve", service, is_essential=True), *workers]
     return Members(members, "The service keeps running, and the workers will restart shortly.").run()
 
 

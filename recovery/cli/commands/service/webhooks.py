@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from recovery import Queue, Webhook
-from recovery.cli.command import DatabaseCommand, Options, OptionsCommand
+from recovery.cli.command import CommandOptions, DatabaseCommand, OptionsCommand
 from recovery.cli.input.files import read_secret
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import (
@@ -81,7 +81,7 @@ webhooks = typer.Typer(help="Create, list and remove the webhooks of the service
 
 @webhooks.command("create", cls=OptionsCommand)
 @dataclass(frozen=True, kw_only=True, repr=False)
-class WebhookOptions(Options):
+class WebhookOptions(CommandOptions):
     """Create the webhook NAME, and print its path and secret.
 
     When a service such as GitHub posts a signed request to that path, `recovery serve` stores it as a task. NAME is

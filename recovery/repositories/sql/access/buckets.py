@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, RateLimited
 from recovery.model.access.rates import parse_rate
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.rows import Row
 from recovery.storage.clock import NOW
 
@@ -24,7 +24,7 @@ class RateRow(Row):
     rate_used_at: float | None
 
 
-class RateRepository(Repository):
+class RateSql(Sql):
     """Enforces rate limits on the rows of any table that has the columns `rate_used` and `rate_used_at`."""
 
     def use(self, table: sa.Table, condition: sa.ColumnElement[bool], rate: str, count: int) -> None:

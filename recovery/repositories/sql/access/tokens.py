@@ -13,8 +13,8 @@ from recovery.model.access.rates import checked_rate
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.messages import Access, Duration
 from recovery.model.validation import checked_names, checked_seconds, checked_text, is_text_key
-from recovery.repositories.sql.access.buckets import RateRepository
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.access.buckets import RateSql
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.rows import Row
 from recovery.storage.clock import NOW, NOW_ONCE
 
@@ -35,7 +35,7 @@ class TokenRow(Row):
     expires_at: float | None
 
 
-class TokenRepository(Repository):
+class TokenSql(Sql):
     """Creates, finds and revokes tokens."""
 
     def create(
@@ -91,7 +91,7 @@ class TokenRepository(Repository):
         assert access.rate is not None
         tokens = self.tables.tokens
         is_token = (tokens.c.name == access.name) & tokens.c.token_hash.startswith(access.token_id)
-        RateRepository(self.unit).use(tokens, is_token, access.rate, count)
+        RateSql(self.unit).use(tokens, is_token, access.rate, count)
 
     def find(self, token: str) -> Access | None:
         """Return a token's permissions, or None if it is unknown, revoked or expired."""

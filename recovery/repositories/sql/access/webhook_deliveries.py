@@ -28,13 +28,13 @@ from recovery.model.inputs.new_messages import STORED, message_from
 from recovery.model.messages import Ack
 from recovery.model.validation import KEY_BYTES_MAX, checked_text, safe_text
 from recovery.model.workflows.events import event_message
-from recovery.repositories.sql.access.buckets import RateRepository
-from recovery.repositories.sql.access.tokens import TokenRepository
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.messages.keys import SEPARATOR, KeyRepository
-from recovery.repositories.sql.messages.storing import MessageRepository
+from recovery.repositories.sql.access.buckets import RateSql
+from recovery.repositories.sql.access.tokens import TokenSql
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.messages.keys import SEPARATOR, KeySql
+from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.rows import Row
-from recovery.repositories.sql.workflows.emitting import EventRepository
+from recovery.repositories.sql.workflows.emitting import EventSql
 from recovery.storage.clock import NOW, NOW_ONCE
 
 OPTIONS: Final = ("kind", "to", "events", "fields", "prompt", "rate", "title")
@@ -68,7 +68,7 @@ class SecretWebhookRow(WebhookRow):
     secret: str
 
 
-class WebhookRepository(Repository):
+class WebhookSql(Sql):
     """Manages webhooks, and stores the deliveries (incoming HTTP requests) that they receive."""
 
     # Every method that stores a delivery or a refusal locks the webhook's row first.
@@ -78,7 +78,7 @@ class WebhookRepository(Repository):
         webhook = checked_webhook(webhook)
         name = webhook.name
         self.backend.lock_principals(self.connection)
-        if any(access.name == name for access in TokenRepository(self.unit).all()):
+        if any(access.name == name for access in TokenSql(self.unit).all()):
             raise InvalidEnvelope(f"A token has the name {name!r}. Give the webhook another name.", field="name")
         existing = self.find(name)
         if existing is not None and not replaces:
@@ -140,7 +140,7 @@ class WebhookRepository(Repository):
         """Lock the key of a delivery's task. Waiting for it with the webhook locked would block all deliveries."""
         with suppress(InvalidEnvelope):  # A body without a key is refused later, unless it is a duplicate.
             if (key := task_key(webhook, event)) is not None:
-                keys = KeyRepository(self.unit)
+                keys = KeySql(self.unit)
                 keys.forget_free(keys.lock([f"{webhook.to}{SEPARATOR}{key}"]))
 
     def _store_task(self, webhook: Webhook, event: Event, digest: str) -> Ack:
@@ -150,7 +150,7 @@ class WebhookRepository(Repository):
         message = message_from(
             webhook.name, webhook.to, payload, self.settings, message_id=event.delivery_id, **options
         )
-        (ack,) = MessageRepository(self.unit).receive_within_limits([message])
+        (ack,) = MessageSql(self.unit).receive_within_limits([message])
         if not ack.duplicate:
             self._store_digest(digest, ack.task_id)
         return ack
@@ -164,7 +164,7 @@ class WebhookRepository(Repository):
         name = text_key_of(webhook.emit, event.body, "emit")
         message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
         try:
-            ack = EventRepository(self.unit).emit(message)
+            ack = EventSql(self.unit).emit(message)
         except PayloadCollision:
             # The delivery is a duplicate even if its content differs. Refusing it would only make the sender retry it.
             return Ack(STORED, message.task_id, duplicate=True)
@@ -176,7 +176,7 @@ class WebhookRepository(Repository):
     def _use_rate(self, webhook: Webhook) -> None:
         webhooks = self.tables.webhooks
         if webhook.rate is not None:
-            RateRepository(self.unit).use(webhooks, webhooks.c.name == webhook.name, webhook.rate, 1)
+            RateSql(self.unit).use(webhooks, webhooks.c.name == webhook.name, webhook.rate, 1)
 
     def _store_digest(self, digest: str, stored_id: str) -> None:
         inbox = self.tables.inbox

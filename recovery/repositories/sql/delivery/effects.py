@@ -12,7 +12,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, St
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.messages import Receipt
 from recovery.model.validation import checked_text, is_storable, is_text_key
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.storage.clock import NOW
 
 Apply = Callable[[sa.Connection, str, str], object]
@@ -21,7 +21,7 @@ STORED: Final = "stored"
 REPLY_BYTES_MAX: Final = 64 * 1024 * 1024 + 4096
 
 
-class EffectRepository(Repository):
+class EffectSql(Sql):
     """Stores a receipt for each incoming reply, so that the application processes each reply only once."""
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:

@@ -19,12 +19,12 @@ from recovery.model.encoding.canonical import NOTICE_PREFIX, canonical_json
 from recovery.model.labels import requests_of
 from recovery.model.messages import Delivery
 from recovery.model.validation import checked_names, checked_text
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
-from recovery.repositories.sql.delivery.replies import DeliveryRepository, ReplyLeases
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
+from recovery.repositories.sql.delivery.replies import DeliverySql, ReplyLeases
 from recovery.repositories.sql.entries import NOTICE
 from recovery.repositories.sql.leases import claimable_rows, state_columns
 from recovery.repositories.sql.rows import ClaimableRow, NumberedRow, ReplyRow, StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task, stored_tasks
 from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -52,13 +52,13 @@ class NoticeLeases(ReplyLeases):
         return tables.notices
 
 
-class NoticeRepository(Repository):
+class NoticeSql(Sql):
     """Adds, claims and reads notices, which are the notifications that tell a person about a new question."""
 
     @property
-    def deliveries(self) -> DeliveryRepository:
+    def deliveries(self) -> DeliverySql:
         """The repository that tracks the delivery of these notifications."""
-        return DeliveryRepository(NoticeLeases(self.unit))
+        return DeliverySql(NoticeLeases(self.unit))
 
     def questions_without_notice(self, recipients: Sequence[str]) -> list[OpenQuestionRow]:
         """Return a batch of the open questions to these recipients that have no notification yet, oldest first."""
@@ -101,7 +101,7 @@ class NoticeRepository(Repository):
         (question,) = self.fetch(StoredTaskRow, stored_tasks(self.tables).where(tasks.c.number == row.number))
         until = deliveries.leases.claim_rows([row], owner, self.settings.delivery_lease_seconds)
         claim = (NOTICE_PREFIX + question.task_id, owner, row.fence + 1, row.attempts + 1)
-        title = requests_of([as_task(question)], LookupRepository(self.unit).task).get(question.task_id)
+        title = requests_of([as_task(question)], LookupSql(self.unit).task).get(question.task_id)
         return Delivery(*claim, _payload(question, title, page_url), until, question.queue)
 
     def replay(self, notice_id: str, by: str | None, why: str | None) -> None:

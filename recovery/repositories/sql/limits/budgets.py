@@ -13,7 +13,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from recovery.model.inputs.costs import DIGITS, RequestCost, RunCost
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
 from recovery.repositories.sql.entries import TASK
 from recovery.repositories.sql.rows import NumberedRow
 from recovery.storage.schema import Tables
@@ -26,7 +26,7 @@ class RequestRow(NumberedRow):
     budget_usd: float | None
 
 
-class BudgetRepository(Repository):
+class BudgetSql(Sql):
     """Stores the costs of tasks, and sums them for each request (a root task and its descendants)."""
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:

@@ -14,11 +14,11 @@ from recovery.model.encoding.canonical import canonical_json, own_message_id
 from recovery.model.inputs.new_messages import NewMessage, make_child
 from recovery.model.messages import Ack, AuthContext
 from recovery.model.suggestions import suggested
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.messages.storing import MessageRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
 
@@ -28,13 +28,13 @@ EARLIER_MAX: Final = 20
 INHERITED: Final = ("session", "worktree")
 
 
-class ContinuationRepository(Repository):
+class ContinuationSql(Sql):
     """Stores follow-up tasks that continue the work of a successfully finished task."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
         self.leases = TaskLeases(unit)
-        self.lookups = LookupRepository(unit)
+        self.lookups = LookupSql(unit)
 
     def continue_task(self, task_id: str, message: NewMessage) -> Ack:
         """Send a follow-up to a done task, such as further instructions for a coding agent (clause 6.12).
@@ -53,7 +53,7 @@ class ContinuationRepository(Repository):
         message.has_default_attempts = bool(row.has_default_attempts)
         child = make_child(message, row)
         child.hops = row.hops  # A continuation does not count as another hop.
-        (ack,) = MessageRepository(self.unit).receive_within_limits([child])
+        (ack,) = MessageSql(self.unit).receive_within_limits([child])
         if not ack.duplicate:
             checkpoint = {"number": self.lookups.existing(ack.task_id).number, "data": self._first_checkpoint(row)}
             self.insert(self.tables.checkpoints, [checkpoint])

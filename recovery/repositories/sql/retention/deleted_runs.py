@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 import sqlalchemy as sa
 
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import DELETED_EARLY, DELIVERED_TO
 from recovery.storage.clock import NOW
 
@@ -44,7 +44,7 @@ class DeletedTask(Protocol):
     recipient: str | None
 
 
-class DeletedRunRepository(Repository):
+class DeletedRunSql(Sql):
     """Keeps per-minute statistics about the tasks that were deleted because of the `keep` option."""
 
     def add(self, tasks: Sequence[DeletedTask]) -> None:

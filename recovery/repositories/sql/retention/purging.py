@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.repositories.sql.common import Repository, among_parameter, is_among, joined_by_number
-from recovery.repositories.sql.entries import DATABASE, RESTORE, JournalEntryRepository
-from recovery.repositories.sql.retention.deleted_runs import DeletedRunRepository
-from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRepository, EarlyDeletionRow, Position
+from recovery.repositories.sql.common import Sql, among_parameter, is_among, joined_by_number
+from recovery.repositories.sql.entries import DATABASE, RESTORE, JournalEntrySql
+from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
+from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position
 from recovery.repositories.sql.rows import NumberedRow
-from recovery.repositories.sql.tasks.finishing import EndingRepository
+from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.repositories.sql.tasks.locking import NOT_RESUMABLE, TaskLeases
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, first_fence, in_state, is_running
@@ -53,7 +53,7 @@ class PurgeResult(NamedTuple):
     """Whether a concurrent process deleted some of the selected tasks first."""
 
 
-class RetentionRepository(Repository):
+class RetentionSql(Sql):
     """Deletes old receipts, and old tasks together with all of their related rows."""
 
     def delete_after(self, number: int) -> PurgeResult:
@@ -61,7 +61,7 @@ class RetentionRepository(Repository):
 
         A root task is deleted together with its descendants and retries.
         """
-        if JournalEntryRepository(self.unit).was_upgraded_within(self.settings.retention_seconds):
+        if JournalEntrySql(self.unit).was_upgraded_within(self.settings.retention_seconds):
             return PurgeResult(None)
         page = self.fetch(ReceivedRow, _tasks_after(self.tables), after=number, limit=DELETED_MAX)
         now = page[0].now if page else 0.0
@@ -94,12 +94,12 @@ class RetentionRepository(Repository):
 
         Return how many tasks were deleted, and the cursor for the next batch (None after the last batch).
         """
-        rows, following = EarlyDeletionRepository(self.unit).find_due(after)
+        rows, following = EarlyDeletionSql(self.unit).find_due(after)
         if not rows:
             return 0, following
         deleted = self._delete(rows)
         # Do this last: all deleting processes share these rows, so locking them earlier could deadlock.
-        DeletedRunRepository(self.unit).add([row for row in rows if not row.is_part_of_caller()])
+        DeletedRunSql(self.unit).add([row for row in rows if not row.is_part_of_caller()])
         return deleted, following
 
     def _roots_with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
@@ -164,7 +164,7 @@ class RetentionRepository(Repository):
         A receipt lets a receiver recognize a duplicate reply. Replies can be resent throughout the retention period, so
         receipts are kept twice as long.
         """
-        if JournalEntryRepository(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
+        if JournalEntrySql(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
             return None
         receipts = self.tables.receipts
         is_old = receipts.c.received_at <= NOW_ONCE - 2 * self.settings.retention_seconds
@@ -187,7 +187,7 @@ class RetentionRepository(Repository):
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         running = sa.select(inbox.c.task_id).join(tasks, tasks.c.number == inbox.c.number)
-        endings = EndingRepository(self.unit)
+        endings = EndingSql(self.unit)
         rows = endings.leases.lock(self.execute(running.where(is_running(tasks))).scalars().all()).values()
         endings.end_attempts([endings.after_release(row, states.RESTORED) for row in rows])
         unclaimed = in_state(tasks, states.PENDING, *states.TASK_PARKED)

@@ -13,15 +13,15 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.exchange import Declined, Unpauses
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.entries import TASK, UNPAUSE, Kind
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.entries import TASK, UNPAUSE, EntryKind
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state
 
 
-class PutOffRepository(Repository):
+class PutOffSql(Sql):
     """Resumes automatic retries after workers have paused them because of repeated failures."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
@@ -39,7 +39,7 @@ class PutOffRepository(Repository):
         """
         tasks = self.tables.tasks
         numbers = sa.select(tasks.c.number).where(
-            is_put_off(self.tables, Kind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
+            is_put_off(self.tables, EntryKind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
         )
         locked = numbers.with_for_update(key_share=True, skip_locked=True).correlate(None).scalar_subquery()
         # Using the time at which each task was postponed preserves their order.
@@ -62,7 +62,7 @@ class PutOffRepository(Repository):
             journal.c.number == sa.bindparam("task"),
             journal.c.subject == TASK,
             journal.c.fence == sa.bindparam("previous_fence"),
-            journal.c.kind == Kind.FUNCTION_PAUSED.value,
+            journal.c.kind == EntryKind.FUNCTION_PAUSED.value,
         )
         self.connection.execute(previous, [{"task": row.number, "previous_fence": row.fence - 1} for row in rows])
 

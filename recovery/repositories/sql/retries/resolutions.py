@@ -10,26 +10,26 @@ from recovery.model.messages import QUESTION_ATTEMPTS, Actor, AuthContext, Resol
 from recovery.model.options import EXPIRES_IN
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text, safe_text
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntryRepository
-from recovery.repositories.sql.messages.storing import MessageRepository
-from recovery.repositories.sql.retries.retry_plans import RetryPlanRepository, has_ended_badly
-from recovery.repositories.sql.retries.retrying import RetryRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntrySql
+from recovery.repositories.sql.messages.storing import MessageSql
+from recovery.repositories.sql.retries.retry_plans import RetryPlanSql, has_ended_badly
+from recovery.repositories.sql.retries.retrying import RetrySql
 from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
 from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
 
 
-class ResolutionRepository(Repository):
+class ResolutionSql(Sql):
     """Implements `queue.resolve()`, with which an operator supplies a failed task's result or closes the task."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self.journal = JournalEntryRepository(unit)
+        self.journal = JournalEntrySql(unit)
         self.leases = TaskLeases(unit)
-        self.lookups = LookupRepository(unit)
-        self.retries = RetryRepository(unit)
+        self.lookups = LookupSql(unit)
+        self.retries = RetrySql(unit)
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
         """Let an operator supply the result of an unsuccessful task, as JSON.
@@ -98,7 +98,7 @@ class ResolutionRepository(Repository):
         return Resolved(task_id, duplicate=False, request=outcome.task_id, warnings=outcome.warnings)
 
     def _failed_calls(self, request: NamedTaskRow) -> list[str]:
-        plan = RetryPlanRepository(self.unit).plans([request.task_id])[request.task_id]
+        plan = RetryPlanSql(self.unit).plans([request.task_id])[request.task_id]
         return [call.task.task_id for call in plan.failed_calls()]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
@@ -111,6 +111,6 @@ class ResolutionRepository(Repository):
         message.result = result
         message.caller = None if old.caller_id is None else self.lookups.existing(old.caller_id)
         self.journal.add_action(RETRY, row, by, why)
-        MessageRepository(self.unit).receive([message])
+        MessageSql(self.unit).receive([message])
         self.journal.add_action(RESOLVE, self.lookups.existing(message.task_id), by, why)
         return message.task_id

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery.model.intervals import Times, stored_times
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.schedules.stored_schedules import (
     KEPT_COLUMNS,
-    ScheduleRepository,
     ScheduleRow,
+    ScheduleSql,
     is_declarable,
     select_schedules,
     skipped_until,
@@ -78,12 +78,12 @@ def is_live(row: ScheduleRow | None, now: float) -> bool:
     return row is not None and row.declared_at is not None and now - row.declared_at < LIVE_SECONDS
 
 
-class DeclarationRepository(Repository):
+class DeclarationSql(Sql):
     """Stores, renames and removes the schedules that task functions declare."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self._schedules = ScheduleRepository(unit)
+        self._schedules = ScheduleSql(unit)
 
     def all(self) -> DeclarationSnapshot:
         """Return all schedules that task functions declared with `cron=`, together with their saved states."""

@@ -11,14 +11,14 @@ from recovery.errors import Misconfigured
 from recovery.model import states
 from recovery.model.encoding.canonical import retried_task_id
 from recovery.model.messages import Actor, AuthContext
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.messages.keys import KeyRepository, blocked_tasks, key_name
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.messages.keys import KeySql, blocked_tasks, key_name
 from recovery.repositories.sql.public import Units
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
-from recovery.repositories.sql.tasks.finishing import EndingRepository
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.finishing import EndingSql
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
-from recovery.repositories.sql.workflows.callers import CallerRepository
+from recovery.repositories.sql.workflows.callers import CallerSql
 
 CALLERS_MAX: Final = 100
 """The maximum number of callers whose calls are cancelled in one transaction."""
@@ -37,13 +37,13 @@ def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
     """Recursively cancel the open child tasks of workflows that have ended, using one transaction per batch."""
 
     def cancel(unit: Unit) -> list[int]:
-        return CancellationRepository(unit).cancel_calls(callers[:CALLERS_MAX], by)
+        return CancellationSql(unit).cancel_calls(callers[:CALLERS_MAX], by)
 
     while callers:
         callers = [*units.write(cancel), *callers[CALLERS_MAX:]]
 
 
-class CancellationRepository(Repository):
+class CancellationSql(Sql):
     """Cancels tasks, and the child tasks of workflows.
 
     Run each method in its own transaction. Locking a workflow and then its child tasks in one transaction could
@@ -52,9 +52,9 @@ class CancellationRepository(Repository):
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self.callers = CallerRepository(unit)
-        self.endings = EndingRepository(unit)
-        self.lookups = LookupRepository(unit)
+        self.callers = CallerSql(unit)
+        self.endings = EndingSql(unit)
+        self.lookups = LookupSql(unit)
 
     def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> list[TaskRow]:
         """Cancel a task, or its latest retry. Return its row as it was before, or no row if nothing was cancelled."""
@@ -72,7 +72,7 @@ class CancellationRepository(Repository):
         inbox = self.tables.inbox
         if (holder := self._lock_holder(queue, key)) is None:
             return []
-        KeyRepository(self.unit).lock([key_name(queue, key)])
+        KeySql(self.unit).lock([key_name(queue, key)])
         is_own = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery() == sender
         name = sender if isinstance(by, AuthContext) else self.settings.acting_principal(by)
         cancelled = []

@@ -19,11 +19,11 @@ from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
 from recovery.model.fields import TIME
 from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
-from recovery.repositories.sql.common import Repository, by_number, first_by
-from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, Kind
+from recovery.repositories.sql.common import Sql, by_number, first_by
+from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind
 from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task, decoded, stored_tasks
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
 from recovery.storage.backends.sql import byte_length, is_any, text_after
@@ -45,7 +45,7 @@ class ListedRow(StoredTaskRow):
     explicit_cause: str | None
 
 
-class ListRepository(Repository):
+class ListSql(Sql):
     """Lists and counts the tasks that match a filter, a page at a time."""
 
     # When filtering by function, cause or argument, SQL only selects candidates, and Python does the exact match. The
@@ -68,7 +68,7 @@ class ListRepository(Repository):
                     break
             if len(tasks) >= limit:
                 break
-        return LookupRepository(self.unit).with_retries(tasks[:limit])
+        return LookupSql(self.unit).with_retries(tasks[:limit])
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
         """Count the tasks that match a filter.
@@ -241,7 +241,10 @@ def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
     # Each workflow step counts attempts from 1, so a cause from an earlier step can have the same attempt number.
     attempts = tables.journal.alias("attempts")
-    is_failure = (attempts.c.subject == TASK, attempts.c.kind.in_([Kind.FAILED.value, Kind.LEASE_EXPIRED.value]))
+    is_failure = (
+        attempts.c.subject == TASK,
+        attempts.c.kind.in_([EntryKind.FAILED.value, EntryKind.LEASE_EXPIRED.value]),
+    )
     failures = sa.select(sa.func.max(attempts.c.claimed_at)).where(attempts.c.number == journal.c.number, *is_failure)
     last_failure_began_at = sa.case((tasks.c.ended_at.is_(None), failures.scalar_subquery()), else_=tasks.c.claimed_at)
     is_current = journal.c.ended_at >= last_failure_began_at
@@ -315,7 +318,7 @@ def has_state(tables: Tables, state: str) -> sa.ColumnElement[bool]:
     if state == states.RETRYING:
         has_failed = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
         # `Later` also sets `last_error`, although the task may have recovered from its failure.
-        return has_failed & of_last_attempt(tables, "kind").is_distinct_from(Kind.RELEASED.value)
+        return has_failed & of_last_attempt(tables, "kind").is_distinct_from(EntryKind.RELEASED.value)
     if state == states.PENDING:
         return in_state(tasks, state) | is_lost
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)

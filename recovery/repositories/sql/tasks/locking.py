@@ -14,7 +14,7 @@ from recovery.model.inputs.finishes import checked_claim
 from recovery.model.messages import Claim
 from recovery.model.validation import is_text_key
 from recovery.repositories.sql.common import among_parameter, is_among
-from recovery.repositories.sql.entries import TASK, JournalEntryRepository, Kind
+from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql
 from recovery.repositories.sql.leases import Leases, fenced, rows_by_id, state_columns, with_time
 from recovery.repositories.sql.rows import IdentifiedTaskRow, NamedTaskRow, TaskRow
 from recovery.repositories.sql.unit import Unit
@@ -81,8 +81,8 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         """Give a task a new lease and fencing token, and return when the lease ends. The row must be locked."""
         if row.state == states.RUNNING:  # In any other state, the journal already records the end of the lease.
             has_expired = row.has_lease_expired()
-            journal = JournalEntryRepository(self.unit)
-            kind = Kind.LEASE_EXPIRED if has_expired else Kind.RESUMED
+            journal = JournalEntrySql(self.unit)
+            kind = EntryKind.LEASE_EXPIRED if has_expired else EntryKind.RESUMED
             journal.add(self.subject, [row], states.LEASE_EXPIRED if has_expired else states.RESUMED, kind=kind)
         lease_until = row.now + self.settings.lease_seconds
         running: dict[str, Any] = {"state": states.RUNNING, "claimed_at": row.now, "lease_until": lease_until}

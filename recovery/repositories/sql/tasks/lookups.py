@@ -15,13 +15,13 @@ from recovery.model.encoding import canonical
 from recovery.model.encoding.canonical import retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.queries import any_open, as_task, tasks_by_id
 from recovery.storage.clock import NOW_ONCE
 
 
-class LookupRepository(Repository):
+class LookupSql(Sql):
     """Finds tasks by their ids."""
 
     def task(self, task_id: str) -> Task | None:

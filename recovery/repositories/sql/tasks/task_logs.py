@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from recovery.model.logs import OUTPUT_CHARACTERS_MAX, Log
 from recovery.model.validation import is_text_key
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
 
 
@@ -25,7 +25,7 @@ class LogRow(NumberedRow):
     reported_at: float
 
 
-class LogRepository(Repository):
+class LogSql(Sql):
     """Stores the progress and the latest output of tasks, in one row per task."""
 
     def add(self, reports: Sequence[tuple[TaskRow, Log]]) -> None:

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.filters import TaskFilter
 from recovery.model.validation import TIME_MAX
-from recovery.repositories.sql.common import Repository, first_by
+from recovery.repositories.sql.common import Sql, first_by
 from recovery.storage.schema import UNUSUAL_END, USUAL_LIFE_SECONDS, in_state, is_parked, last_event_at
 
 PROBES: Final = 16
@@ -28,7 +28,7 @@ MARGIN_TASKS: Final = 200
 """The search ends at this distance from its target, and then checks as many tasks beyond the range."""
 
 
-class TimeRanges(Repository):
+class TimeRanges(Sql):
     """Finds the task numbers between which the matches of a time filter lie."""
 
     def conditions(self, wanted: TaskFilter, *, newest: bool, after: Any = None) -> Iterator[sa.ColumnElement[bool]]:

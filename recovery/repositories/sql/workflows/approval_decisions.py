@@ -11,15 +11,15 @@ from recovery.errors import InvalidEnvelope
 from recovery.model import states
 from recovery.model.messages import Approval, Claim
 from recovery.model.workflows.approvals import YES, ApprovalRequirement, Decision
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.entries import TASK, JournalEntryRepository, Kind, comment_of
-from recovery.repositories.sql.retries.new_retries import NewRetryRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql, comment_of
+from recovery.repositories.sql.retries.new_retries import NewRetrySql
 from recovery.repositories.sql.rows import StoredTaskRow, TaskRow
-from recovery.repositories.sql.tasks.finishing import EndingRepository
+from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.repositories.sql.tasks.locking import NOT_RESUMABLE, checked_resumable
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
-from recovery.repositories.sql.workflows.approval_questions import ApprovalQuestionRepository, Asked
+from recovery.repositories.sql.workflows.approval_questions import ApprovalQuestionSql, Asked
 
 NOT_APPROVED: Final = "not approved"
 RESTORED: Final = "The database was restored since the last question, so the task may have had its effect."
@@ -28,7 +28,7 @@ NOT_SHOWN: Final = (
 )
 
 
-class ApprovalRepository(Repository):
+class ApprovalSql(Sql):
     """Checks whether tasks have the approval that they need to run, and applies people's answers.
 
     The check happens after a worker has claimed the task. If the task then has to wait for approval, that claim does
@@ -37,10 +37,10 @@ class ApprovalRepository(Repository):
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self.endings = EndingRepository(unit)
+        self.endings = EndingSql(unit)
         self.leases = self.endings.leases
-        self.lookups = LookupRepository(unit)
-        self.questions = ApprovalQuestionRepository(unit)
+        self.lookups = LookupSql(unit)
+        self.questions = ApprovalQuestionSql(unit)
 
     def decide(self, claim: Claim, guard: ApprovalRequirement) -> Decision:
         """Decide whether a claimed task that requires approval may run.
@@ -89,14 +89,14 @@ class ApprovalRepository(Repository):
         if answer != YES:
             # Cancel the task immediately, so that no worker can claim it.
             self.endings.cancel_rows([task], by, _refusal(by) + (f": {comment}" if comment else ""))
-        elif (asked := self.questions.latest(task.number)) and asked.entry.kind == Kind.HOLDS_CALLS:
+        elif (asked := self.questions.latest(task.number)) and asked.entry.kind == EntryKind.HOLDS_CALLS:
             if self._is_from_before_restore(asked):
-                self.questions.ask(task, asked.question.sender, asked.question.queue, [RESTORED], Kind.HOLDS_CALLS)
+                self.questions.ask(task, asked.question.sender, asked.question.queue, [RESTORED], EntryKind.HOLDS_CALLS)
             else:
-                NewRetryRepository(self.unit, self.endings.cancel_calls_of_ended).continue_approved(task)
+                NewRetrySql(self.unit, self.endings.cancel_calls_of_ended).continue_approved(task)
 
     def _is_from_before_restore(self, asked: Asked) -> bool:
-        return asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0)
+        return asked.entry.fence < (JournalEntrySql(self.unit).last_restore() or 0)
 
     def _invalidity_remark(self, asked: Asked, guard: ApprovalRequirement, now: float) -> str | None:
         """Return a sentence that explains why an earlier approval is no longer valid, or None if it is still valid."""
@@ -120,8 +120,8 @@ class ApprovalRepository(Repository):
         except InvalidEnvelope as refusal:
             return self._end(claim, states.FAILED, NOT_SHOWN.format(problem=refusal))
         self.update(self.tables.tasks, [task], attempts=task.attempts - 1, resumes=NOT_RESUMABLE)
-        kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT
-        JournalEntryRepository(self.unit).add(TASK, [task], f"it asks {guard.person!r} for approval", kind=kind)
+        kind = EntryKind.SUSPENDED if state == states.SUSPENDED else EntryKind.SLEPT
+        JournalEntrySql(self.unit).add(TASK, [task], f"it asks {guard.person!r} for approval", kind=kind)
         return Decision(state)
 
     def _end(self, claim: Claim, state: str, reason: str, by: str | None = None) -> Decision:

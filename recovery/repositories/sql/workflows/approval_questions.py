@@ -19,13 +19,13 @@ from recovery.model.inputs.new_messages import make_child
 from recovery.model.validation import JSON_BYTES_MAX
 from recovery.model.workflows import new_steps
 from recovery.model.workflows.approvals import NO, YES, question_place, question_text
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.entries import APPROVAL, TASK, EntryRow, JournalEntryRepository, Kind
-from recovery.repositories.sql.messages.storing import MessageRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.entries import APPROVAL, TASK, EntryKind, EntryRow, JournalEntrySql
+from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task
-from recovery.repositories.sql.workflows.callers import CallerRepository
+from recovery.repositories.sql.workflows.callers import CallerSql
 
 RETRY_REMARK: Final = "It is a retry of task {task}, which may have had its effect."
 NEVER_BEGAN_REMARK: Final = "It is a retry of task {task}, which never began."
@@ -38,7 +38,7 @@ class Asked(NamedTuple):
     question: StoredTaskRow
 
 
-class ApprovalQuestionRepository(Repository):
+class ApprovalQuestionSql(Sql):
     """Creates and looks up approval questions."""
 
     def latest(self, number: int) -> Asked | None:
@@ -46,12 +46,12 @@ class ApprovalQuestionRepository(Repository):
         journal = self.tables.journal
         entries = sa.select(journal).where(journal.c.number == number, journal.c.subject == APPROVAL)
         entry = self.fetch_first(EntryRow, entries.order_by(journal.c.fence.desc()).limit(1))
-        question = None if entry is None else LookupRepository(self.unit).stored(entry.reason)
+        question = None if entry is None else LookupSql(self.unit).stored(entry.reason)
         return None if entry is None or question is None else Asked(entry, question)
 
     def before_retry(self, task: StoredTaskRow) -> Asked | None:
         """Return the last approval question from before the task was retried, or None if there is none."""
-        lookups = LookupRepository(self.unit)
+        lookups = LookupSql(self.unit)
         while (earlier := lookups.stored(retried_task_id(task.message_id) or "")) is not None:
             if (asked := self.latest(earlier.number)) is not None:
                 return asked
@@ -60,7 +60,7 @@ class ApprovalQuestionRepository(Repository):
 
     def has_had_worker(self, number: int) -> bool:
         """Return whether the journal shows an earlier claim in which the task's handler may have run."""
-        entries = JournalEntryRepository(self.unit).of_message(number)
+        entries = JournalEntrySql(self.unit).of_message(number)
         questions = {entry.fence for entry in entries if entry.subject == APPROVAL}
         # Any ended claim in the journal counts, except those that only asked for approval.
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
@@ -71,17 +71,17 @@ class ApprovalQuestionRepository(Repository):
         The person who approves the retry is told this, because work may be repeated.
         """
         # After a database restore, or if an earlier task was purged, this cannot be determined, so assume that one ran.
-        if JournalEntryRepository(self.unit).last_restore() is not None:
+        if JournalEntrySql(self.unit).last_restore() is not None:
             return True
         while (earlier_id := retried_task_id(task.message_id)) is not None:
-            earlier = LookupRepository(self.unit).stored(earlier_id)
+            earlier = LookupSql(self.unit).stored(earlier_id)
             if earlier is None or earlier.attempts or self.has_had_worker(earlier.number):
                 return True
             task = earlier
         return False
 
     def ask(
-        self, task: StoredTaskRow, sender: str, person: str, remarks: Sequence[str] = (), kind: Kind | None = None
+        self, task: StoredTaskRow, sender: str, person: str, remarks: Sequence[str] = (), kind: EntryKind | None = None
     ) -> str:
         """Ask a person to approve a locked task, and suspend the task until they answer. Return its new state.
 
@@ -100,9 +100,9 @@ class ApprovalQuestionRepository(Repository):
         limits = replace(self.settings, principal=sender, json_bytes_max=JSON_BYTES_MAX)
         question = make_child(new_steps.question_at(place, message, limits), task)
         hops = question.hops if question.hops < self.settings.max_hops else 0
-        MessageRepository(self.unit).receive([replace(question, caller=task, hops=hops)])
-        JournalEntryRepository(self.unit).add_actions(APPROVAL, [task], person, question.task_id, kind)
-        is_open = CallerRepository(self.unit).open_calls([task.number])  # The question may have expired on receipt.
+        MessageSql(self.unit).receive([replace(question, caller=task, hops=hops)])
+        JournalEntrySql(self.unit).add_actions(APPROVAL, [task], person, question.task_id, kind)
+        is_open = CallerSql(self.unit).open_calls([task.number])  # The question may have expired on receipt.
         state = states.SUSPENDED if is_open else states.PENDING
         self.update(self.tables.tasks, [task], state=state, lease_until=None)
         return state

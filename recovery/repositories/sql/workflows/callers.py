@@ -13,7 +13,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
 from recovery.repositories.sql.leases import state_columns, with_time
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage import topics
@@ -21,7 +21,7 @@ from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import in_state
 
 
-class CallerRepository(Repository):
+class CallerSql(Sql):
     """Wakes suspended workflows when their child tasks have ended.
 
     It also finds workflows that were never woken, and workflows that ended but left child tasks open.

@@ -15,8 +15,8 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.workflows.events import arrival, awaited_ids
-from recovery.repositories.sql.common import Repository, among_parameter, is_among
-from recovery.repositories.sql.messages.keys import SEPARATOR, KeyRepository
+from recovery.repositories.sql.common import Sql, among_parameter, is_among
+from recovery.repositories.sql.messages.keys import SEPARATOR, KeySql
 from recovery.repositories.sql.messages.lines import InitialState
 from recovery.repositories.sql.rows import NumberedRow
 
@@ -34,7 +34,7 @@ def lock_names(event_ids: Iterable[str]) -> set[str]:
     return {SEPARATOR + event_id for event_id in event_ids}
 
 
-class EventWaitRepository(Repository):
+class EventWaitSql(Sql):
     """Records which events each workflow is waiting for. Each wait is stored as a child task of its workflow."""
 
     def lock(self, event_ids: Iterable[str]) -> None:
@@ -42,7 +42,7 @@ class EventWaitRepository(Repository):
 
         The events do not have to exist yet.
         """
-        keys = KeyRepository(self.unit)
+        keys = KeySql(self.unit)
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:

@@ -16,21 +16,21 @@ from recovery.model import states
 from recovery.model.messages import Actor, AuthContext, Task
 from recovery.model.validation import checked_comment, checked_text, encoded_json
 from recovery.model.workflows.approvals import is_approval
-from recovery.repositories.sql.common import Repository
-from recovery.repositories.sql.entries import COMMENT, JournalEntryRepository
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.entries import COMMENT, JournalEntrySql
 from recovery.repositories.sql.rows import StoredTaskRow, TaskRow
-from recovery.repositories.sql.tasks.finishing import EndingRepository
-from recovery.repositories.sql.tasks.lookups import LookupRepository
+from recovery.repositories.sql.tasks.finishing import EndingSql
+from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task, stored_tasks
-from recovery.repositories.sql.workflows.approval_decisions import ApprovalRepository
-from recovery.repositories.sql.workflows.callers import CallerRepository
+from recovery.repositories.sql.workflows.approval_decisions import ApprovalSql
+from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state
 
 ANSWER_BYTES_MAX: Final = 65_536
 
 
-class QuestionRepository(Repository):
+class QuestionSql(Sql):
     """Lists and answers questions."""
 
     def questions(self, to: str | None = None, limit: int | None = None) -> list[Task]:
@@ -46,7 +46,7 @@ class QuestionRepository(Repository):
     def awaited_by(self, root_id: str) -> str | None:
         """Return the id of the oldest open question that a root task is waiting for, or None."""
         inbox = self.tables.inbox
-        lookups = LookupRepository(self.unit)
+        lookups = LookupSql(self.unit)
         root = sa.select(inbox.c.number).where(inbox.c.task_id == root_id).correlate(None).scalar_subquery()
         is_open = sa.exists().where(self.tables.tasks.c.number == inbox.c.number, is_open_question(self.tables))
         questions = sa.select(inbox.c.task_id).where(inbox.c.root == root, is_open).order_by(inbox.c.number + 0)
@@ -60,19 +60,19 @@ class QuestionRepository(Repository):
             raise InvalidEnvelope("answer must be a non-empty string.", field="answer")
         result = encoded_json(answer, "answer", ANSWER_BYTES_MAX)
         comment = checked_comment(comment)
-        endings = EndingRepository(self.unit)
+        endings = EndingSql(self.unit)
         row = endings.leases.lock_one(task_id)
         if row is None:
             raise NotFound(task_id)
-        question = as_task(LookupRepository(self.unit).existing(task_id))
+        question = as_task(LookupSql(self.unit).existing(task_id))
         name = self._answerer(question, by)
         if (reason := self._answer_refusal(row, question, answer)) is not None:
             raise WrongState(f"{reason} Nothing was changed.")
         if is_approval(question):
-            ApprovalRepository(self.unit).apply_answer(str(question.caller), answer, name, comment)
+            ApprovalSql(self.unit).apply_answer(str(question.caller), answer, name, comment)
         self.update(self.tables.tasks, [row], owner=name)
         if comment is not None:
-            JournalEntryRepository(self.unit).add_action(COMMENT, row, name, comment)
+            JournalEntrySql(self.unit).add_action(COMMENT, row, name, comment)
         endings.end(states.DONE, [(row, result)])
 
     def _answerer(self, question: Task, by: Actor) -> str:
@@ -107,7 +107,7 @@ class QuestionRepository(Repository):
         """
         # The call's own state is not enough, because a cancelled task's calls are only cancelled in a later
         # transaction.
-        callers = CallerRepository(self.unit)
+        callers = CallerSql(self.unit)
         while call is not None and call.caller is not None:
             call = next(iter(callers.lock_open([call.caller])), None)
         return call is not None

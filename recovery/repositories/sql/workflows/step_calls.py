@@ -7,7 +7,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model.workflows.steps import StepKind, step_order
-from recovery.repositories.sql.common import Repository
+from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import comment_of
 from recovery.repositories.sql.retries.retry_plans import StepRow
 
@@ -36,7 +36,7 @@ class StepCallRow(StepRow):
     comment: str | None
 
 
-def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
+def step_rows(repository: Sql, number: int) -> list[StepCallRow]:
     """Return a workflow's steps in order, each with details of the child task that it started."""
     tables = repository.tables
     steps = tables.steps
