@@ -7,7 +7,6 @@ import itertools
 import logging
 from dataclasses import replace
 
-import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import sessionmaker
@@ -140,11 +139,10 @@ def test_9_18_the_worker_restores_the_planner_before_it_commits(queue, engine):
 
 @pytest.mark.slow
 def test_9_17_the_usual_call_goes_straight_to_the_driver(queue, monkeypatch):
-    """This also notices a release of SQLAlchemy or psycopg that lacks a private part which that needs."""
+    """This also notices a release of SQLAlchemy that lacks a private part which that needs."""
     for _ in range(WARM_UP):
         list(usual_calls(queue))
     monkeypatch.delattr(sa.Connection, "execute")
-    monkeypatch.delattr(psycopg.Cursor, "execute")
     list(usual_calls(queue))
     monkeypatch.undo()
     assert queue.counts().ended["done"] == 5 * (WARM_UP + 1)
@@ -308,3 +306,27 @@ def test_9_17_compiled_statements_obey_a_schema_translate_map(queue, database_ur
     assert queue.counts().ended["done"] == 5
     queue.engine.update_execution_options(schema_translate_map=None)
     assert queue.counts() == before
+
+
+@only_postgresql
+def test_9_17_the_drivers_autocommit_is_never_noticed(database_url):
+    """The library begins its own transactions, which takes the driver's autocommit mode."""
+    with Queue.open(database_url, principal="me") as queue:
+        queue.send("default", {})
+        pauses = queue.settings.tables.pauses
+
+        def fail_after_executemany(connection):
+            connection.execute(
+                sa.update(pauses).where(pauses.c.queue == sa.bindparam("q")), [{"q": "a", "reason": "x"}] * 2
+            )
+            raise LookupError
+
+        queue.pause("a", why="before")
+        with pytest.raises(LookupError):
+            queue.runtime.transactions.write(fail_after_executemany)
+        with queue.engine.connect() as connection:
+            assert connection.exec_driver_sql("DELETE FROM pauses RETURNING reason").scalar() == "before"
+        raw = queue.engine.raw_connection()
+        assert not raw.driver_connection.autocommit
+        raw.close()
+        assert queue.queues()[0].paused

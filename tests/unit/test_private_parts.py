@@ -4,6 +4,7 @@
 """
 
 import ast
+import asyncio
 import inspect
 import logging
 import re
@@ -11,14 +12,13 @@ import re
 import psycopg
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from recovery import Queue, StatementFailed, open_engine
 from recovery.storage.backends import compiled
 from recovery.storage.callers import sqlalchemy_internals as internals
 from tests.plugins.commands import ROOT
-from tests.plugins.databases import only_postgresql, only_sqlite
-from tests.plugins.pg_server import connect
+from tests.plugins.databases import only_sqlite
 from tests.upgrade.samples import run_script
 
 SECTION = (ROOT / "docs/internals/architecture.md").read_text().partition("## Private parts")[2].partition("\n## ")[0]
@@ -34,8 +34,10 @@ def private_names(file):
             yield from re.findall(r"^_[a-z]\w*$", node.value)
 
 
-def test_every_private_name_in_the_storage_layer_is_listed():
+def test_every_private_name_is_listed():
     names = {name for file in (ROOT / "recovery/storage").rglob("*.py") for name in private_names(file)} - OWN
+    code = "".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))
+    names |= {*re.findall(r"\b_sa_\w+", code), *re.findall(r"(?:sa\.util\.|sqlalchemy\.util import )(\w+)", code)}
     assert names
     assert {name for name in names if not re.search(rf"[`.]{name}[`.]", SECTION)} == set()
 
@@ -149,44 +151,21 @@ def test_end_of_a_transaction(engine, open_queue, end):
         assert open_queue(busy_seconds=0.1).claim("w") is None
 
 
-@only_postgresql
-def test_prepared_statements(database_url):
-    with connect(database_url) as driver:
-        driver.prepare_threshold = 5
-        driver.execute("SELECT %s", [7], prepare=True)
-        transformer = psycopg.adapt.Transformer(driver)
-        dumped = transformer.dump_sequence([8], [psycopg.adapt.PyFormat.AUTO])
-        key = (b"SELECT $1", transformer.types)
-        driver._prepared._names.move_to_end(key)
-        driver.pgconn.send_query_prepared(driver._prepared._names[key], dumped, transformer.formats)
-        (result,) = driver.wait(psycopg.generators.execute(driver.pgconn))
-        transformer.set_pgresult(result)
-        assert transformer.load_rows(0, 1, tuple) == [(8,)]
+def test_state_of_objects():
+    class Base(DeclarativeBase):
+        pass
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id: Mapped[int] = mapped_column(primary_key=True)
+
+    order = Order()
+    assert order._sa_instance_state is sa.inspect(order)
+    assert Order._sa_class_manager.mapper is sa.inspect(Order)
 
 
-@only_postgresql
-def test_pipelines(database_url):
-    with connect(database_url) as driver:
-        with driver.pipeline() as pipeline:
-            driver.pgconn.send_query_params(b"BEGIN", None)
-            pipeline.result_queue.append(None)
-            cursor = driver.execute("SELECT 7")
-        assert (cursor.fetchall(), driver.info.transaction_status.name) == ([(7,)], "INTRANS")
-        pgconn = driver.pgconn
-        pgconn.enter_pipeline_mode()
-        pgconn.send_query_params(b"SELECT 8", None)
-        pgconn.pipeline_sync()
-        driver.wait(psycopg.generators.send(pgconn))
-        (first,), (second,) = (driver.wait(psycopg.generators.fetch_many(pgconn)) for _ in range(2))
-        pgconn.exit_pipeline_mode()
-        assert (first.get_value(0, 0), second.status) == (b"8", psycopg.pq.ExecStatus.PIPELINE_SYNC)
-
-
-@only_postgresql
-def test_errors_from_results(database_url):
-    with connect(database_url) as driver:
-        result = driver.pgconn.exec_(b"SELECT 1 / 0")
-    assert psycopg.errors.error_from_result(result).sqlstate == "22012"
+def test_await_only():
+    assert asyncio.run(sa.util.greenlet_spawn(lambda: sa.util.await_only(asyncio.sleep(0, 7)))) == 7
 
 
 def test_waiting_in_c():
