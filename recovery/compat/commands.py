@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from recovery.cli.commands.tasks import show
 from recovery.cli.options import AsJson, DatabaseOrService
 
 
@@ -17,6 +16,8 @@ def explain(
     as_json: AsJson = False,
 ) -> None:
     """Deprecated: use `recovery show`, which does the same."""
+    from recovery.cli.commands.tasks import show  # Every command imports this module.
+
     show(task_id=task, database=database, as_json=as_json)
 
 

@@ -124,6 +124,7 @@ MOVED: Final = {
     "recovery.queue.arguments": "recovery.repositories.sql.method_arguments",
     "recovery.queue.finishes": "recovery.repositories.sql.tasks.finishing",
     "recovery.queue.group_commits": "recovery.repositories.sql.public",
+    "recovery.queue.repositories": "recovery.compat.repositories",
     "recovery.queue.settling": "recovery.queue.resolve_warnings",
     "recovery.receiver": "recovery.queue.receiver",
     "recovery.remote.tokens": "recovery.remote.client",
@@ -253,6 +254,8 @@ MOVED: Final = {
 """Maps each old module path to its current path. An entry for a package also covers the modules directly in it."""
 CONTENTS_MOVED: Final = {
     "recovery.app": ["recovery.app.application"],
+    "recovery.operations.listing": ["recovery.compat.listing"],
+    "recovery.queue": ["recovery.queue.queue", "recovery.repositories.sql.public"],
     "recovery.repositories": [
         "recovery.repositories.inbox",
         "recovery.repositories.receipts",
@@ -262,6 +265,7 @@ CONTENTS_MOVED: Final = {
     "recovery.repositories.journal": ["recovery.repositories.sql.tasks.history", "recovery.repositories.sql.entries"],
     "recovery.repositories.outbox": ["recovery.repositories.sql.delivery.replies"],
     "recovery.repositories.receipts": ["recovery.repositories.sql.delivery.effects"],
+    "recovery.storage.backends": ["recovery.storage.backends.base", "recovery.storage.urls"],
     "recovery.storage.backends.postgresql": ["recovery.storage.backends.postgresql.backend"],
     "recovery.storage.backends.sqlite": ["recovery.storage.backends.sqlite.backend"],
     "recovery.storage.transactions": ["recovery.storage.callers.savepoints", "recovery.compat.settings"],
@@ -271,11 +275,12 @@ RENAMED: Final = {
     "Finish": "CheckedFinish",
     "History": "TaskHistory",
     "Kind": "EntryKind",
+    "LOOK_SECONDS": "POLL_SECONDS",
     "Note": "ProcessNote",
     "Outcome": "DeliveryOutcome",
     "PublicRepository": "PublicMethods",
 }
-"""Maps the old names of internal classes to their current ones. Other names that ended in Repository end in Sql."""
+"""Maps the old internal names to their current ones. Other names that ended in Repository end in Sql."""
 
 
 def current_name(name: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from contextlib import suppress
 from fractions import Fraction
 from random import SystemRandom
@@ -83,3 +84,8 @@ def span(seconds: float) -> str:
     if 0 < seconds < 10:
         return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
     return ago(seconds)
+
+
+def clock_time(seconds: float) -> str:
+    """Format a Unix timestamp as a date and time in the local time zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))

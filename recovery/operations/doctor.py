@@ -14,7 +14,6 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.overview import QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
-from recovery.operations.attention import overview
 from recovery.repositories.sql.common import joined_by_number
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.tasks.queries import UNREADABLE, decoded
@@ -51,6 +50,8 @@ class Finding:
 
 def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     """Run all diagnostic checks, and yield a finding for each problem. The database is not modified."""
+    from recovery.operations.attention import overview  # Few programs need the reports, so load them late.
+
     missing = missing_columns(connection, settings.tables)
     if repair := sql_to_move_misplaced_tables(connection, settings.tables):
         yield Finding("error" if missing else "warning", SPLIT, repair)

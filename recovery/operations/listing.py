@@ -10,14 +10,12 @@ import sqlalchemy as sa
 
 from recovery.errors import NotFound
 from recovery.model import states
-from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released here
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.limits.start_limits import LimitSql
 from recovery.repositories.sql.retries.put_off import waiting_since
-from recovery.repositories.sql.tasks.lists import ListSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import NOW_ONCE
@@ -26,11 +24,6 @@ from recovery.storage.settings import Settings
 
 MATCHES_MAX: Final = 10
 ID_CHARACTERS_MIN: Final = 8
-
-
-def list_tasks(connection: sa.Connection, settings: Settings, wanted: TaskFilter, **page: Any) -> list[Task]:
-    """Return the tasks that match a filter. This wraps `ListSql.tasks` for backward compatibility."""
-    return ListSql(Unit(connection, settings)).tasks(wanted, **page)
 
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:

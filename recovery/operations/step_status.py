@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -11,6 +10,7 @@ from itertools import groupby
 from typing import Final
 
 from recovery.model import states
+from recovery.model.durations import clock_time
 from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
 from recovery.model.labels import asked_text
@@ -69,7 +69,7 @@ class StepStatus:
         return self._outcome() if self.name is None else f"[{self.name}] {self._outcome()}"
 
     def _outcome(self) -> str:
-        when = _clock_time(self.at or 0)
+        when = clock_time(self.at or 0)
         value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
         function = (self.label or "").partition("(")[0]
         is_secret = SECRET_NAME.search(f"{self.name} {self.target} {function}")  # Such as `task.once(get_token)`.
@@ -186,7 +186,7 @@ def _lines_of_step(items: Sequence[StepStatus], width: int) -> Iterator[str]:
     """
     first = items[0]
     place = f"{first.step:>{width}}" if first.step > 0 else step_title(first.step)
-    start = place if first.taken_at is None else f"{place}  {_clock_time(first.taken_at)}"
+    start = place if first.taken_at is None else f"{place}  {clock_time(first.taken_at)}"
     if len(items) > CALLS_SHOWN_MAX:
         counts = Counter(item.state or "purged" for item in items)
         name = "" if first.name is None else f"[{first.name}] "
@@ -195,10 +195,6 @@ def _lines_of_step(items: Sequence[StepStatus], width: int) -> Iterator[str]:
     yield from (f"{start}  {item}" for item in items)
     retry_note = {KEPT: "a retry keeps it", ANEW: "a retry repeats it"}.get(first.in_retry or "")
     yield from (f"{' ' * len(place)}  ({text})" for text in (*first.remarks, retry_note) if text)
-
-
-def _clock_time(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def waiting_for(steps: Sequence[StepStatus]) -> str:

@@ -15,6 +15,7 @@ from recovery.repositories.sql.delivery.effects import (
 )
 from recovery.repositories.sql.public import PublicMethods
 from recovery.storage import backends
+from recovery.storage.backends.base import translate
 from recovery.storage.callers.execution_options import set_plain_options
 
 
@@ -65,7 +66,7 @@ def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
             return apply(connection, reply_id, payload)
         except sa.exc.DBAPIError as error:
             # Otherwise the error would be mistaken for a missing library table, which `recovery migrate` creates.
-            if isinstance(backends.translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
+            if isinstance(translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
                 raise SchemaMismatch("`apply` uses a table or column that does not exist. Create it.") from error
             raise
         finally:

@@ -23,9 +23,10 @@ from recovery.handlers import Handler
 from recovery.model import states
 from recovery.model.encoding import canonical
 from recovery.model.messages import Claim, Payload, Task
-from recovery.queue import PrincipalMethods, Queue, database_runtime
+from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
+from recovery.queue.queue import PrincipalMethods
 from recovery.repositories.sql.limits.start_limits import LimitSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.clock import ManualClock

@@ -16,7 +16,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 import recovery
-from recovery.queue.repositories import InboxRepository as Inbox0
+from recovery.compat.repositories import InboxRepository as Inbox0
 from recovery.repositories import JournalRepository as Journal0, TaskRepository as Tasks0
 from recovery.repositories.inbox import InboxRepository
 from recovery.repositories.journal import JournalRepository

@@ -20,7 +20,8 @@ from recovery.cli.options import (
     DatabaseOrService,
     explain_or_exit,
 )
-from recovery.cli.output.terminal import clock_time, error_text, quotation, wrapped
+from recovery.cli.output.terminal import error_text, quotation, wrapped
+from recovery.model.durations import clock_time
 from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import requests_of
 from recovery.model.states import ASKED

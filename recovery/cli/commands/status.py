@@ -13,9 +13,9 @@ import typer
 
 from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
-from recovery.cli.options import AsJson, By, Database, Why, duration, redacted_url
-from recovery.cli.output.terminal import clock_time, cut, table, table_with_notes, wrapped
-from recovery.model.durations import ago, span
+from recovery.cli.options import AsJson, By, Database, Why, duration
+from recovery.cli.output.terminal import cut, table, table_with_notes, wrapped
+from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
 from recovery.model.failures import short_error
 from recovery.model.labels import listed_label, subject_of
@@ -23,6 +23,7 @@ from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
 from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
+from recovery.storage.urls import without_secrets
 
 NAMED_MAX = 5
 FUNCTIONS_MAX = 8
@@ -45,7 +46,9 @@ def status(*, totals: Totals = None, database: Database, as_json: AsJson = False
             print(json.dumps(status_document(queue, totals=totals is not False)))
         else:
             print(
-                "\n".join([printable(f"Database  {redacted_url(database.url)}"), "", *overview(queue, totals=totals)])
+                "\n".join(
+                    [printable(f"Database  {without_secrets(database.url)}"), "", *overview(queue, totals=totals)]
+                )
             )
 
 
@@ -61,7 +64,7 @@ def watch(
     with database.open() as queue:
         try:
             while True:
-                lines = [cut(f"{time.strftime('%H:%M:%S')}  {redacted_url(database.url)}"), "", *overview(queue)]
+                lines = [cut(f"{time.strftime('%H:%M:%S')}  {without_secrets(database.url)}"), "", *overview(queue)]
                 print(clear + "\n".join(lines), flush=True)
                 time.sleep(every)
         except KeyboardInterrupt:

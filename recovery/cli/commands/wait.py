@@ -29,7 +29,7 @@ from recovery.model.encoding.display import escape_multiline, one_line, printabl
 from recovery.model.failures import readable
 from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
-from recovery.queue import pauses
+from recovery.queue.queue import pauses
 from recovery.queue.waking import Alarm
 from recovery.storage.settings import WEEK_SECONDS
 

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery import Queue, handlers
 from recovery.app.application import App, task_functions
 from recovery.app.database_choice import SessionFactory, engine_of, url_of_engine
-from recovery.cli.options import database_options, note_local_file, open_with_retry, redacted_url
+from recovery.cli.options import database_options, note_local_file, open_with_retry
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.cron import DAY_SECONDS
 from recovery.model.suggestions import suggested_url, suggesting
@@ -34,7 +34,7 @@ from recovery.storage.settings import (
     is_service,
     url_in_environment,
 )
-from recovery.storage.urls import database_of, read_url
+from recovery.storage.urls import database_of, read_url, without_secrets
 from recovery.worker.loop import logger
 from recovery.worker.pool.processes import Job, Processes, ProcessNote
 
@@ -175,15 +175,15 @@ class ServedApp:
             # The first task checks them again.
             if url != served_url and _is_different_database(url, queue, if_unknown=False):
                 yield (
-                    f"The App's sessions are on another database ({redacted_url(url)}) than this worker "
-                    f"({redacted_url(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
+                    f"The App's sessions are on another database ({without_secrets(url)}) than this worker "
+                    f"({without_secrets(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
                 )
         url = self.sending_url or served_url
         is_comparable = url not in (served_url, *self._session_urls) and not is_service(url)
         if is_comparable and _is_different_database(url, queue, if_unknown=True):
             yield (
-                f"The App sends its tasks to {redacted_url(url)}, but this worker serves {redacted_url(served_url)}. "
-                f"{SAME_URL_REMEDY}"
+                f"The App sends its tasks to {without_secrets(url)}, but this worker serves "
+                f"{without_secrets(served_url)}. {SAME_URL_REMEDY}"
             )
         for name, flags in TABLE_SETTINGS.items():
             own = app.database.settings.get(name)
@@ -292,9 +292,8 @@ def place_of_app(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:
         place = place._replace(settings=place.settings | {"schema": schema})
     own_url = served.sending_url or place.url
     if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
-        warn_once(
-            f"The App sends its tasks to {redacted_url(own_url)}, but this command uses {redacted_url(place.url)}."
-        )
+        used_url = without_secrets(place.url)
+        warn_once(f"The App sends its tasks to {without_secrets(own_url)}, but this command uses {used_url}.")
     return place
 
 

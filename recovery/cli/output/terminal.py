@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from typing import Final, TextIO
 
@@ -25,11 +24,6 @@ UNBROKEN: Final = re.compile(
     r"(?<=:) (?:recovery [a-z]+\b|pip install |git config |echo ).*| *`recovery [^`]*`[^ ]*| *[^ ]+"
 )
 """Matches text that wrapping must not split: a word, or a suggested command that the user may copy and paste."""
-
-
-def clock_time(seconds: float) -> str:
-    """Format a Unix timestamp as a date and time in the local time zone."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def width() -> int:

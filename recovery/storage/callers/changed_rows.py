@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 
-from recovery.storage.backends import sqlstate
+from recovery.storage.backends.base import sqlstate
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

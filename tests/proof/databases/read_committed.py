@@ -3,7 +3,7 @@
 import psycopg
 import sqlalchemy as sa
 
-from recovery.storage.backends import BEGIN_OPTION
+from recovery.storage.backends.base import BEGIN_OPTION
 
 ASKED = "tests.read_committed"
 

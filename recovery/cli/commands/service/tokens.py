@@ -12,7 +12,8 @@ import typer
 from recovery import Access
 from recovery.cli.command import SchemaCommand
 from recovery.cli.options import AsJson, Database, Rate, duration
-from recovery.cli.output.terminal import clock_time, table
+from recovery.cli.output.terminal import table
+from recovery.model.durations import clock_time
 
 Names = Annotated[list[str] | None, typer.Option(metavar="QUEUE", help="Can be repeated.")]
 

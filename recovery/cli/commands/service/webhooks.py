@@ -22,9 +22,9 @@ from recovery.cli.options import (
     duration_option,
     open_database,
 )
-from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
+from recovery.cli.output.terminal import print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
-from recovery.model.durations import ago
+from recovery.model.durations import ago, clock_time
 from recovery.model.encoding.display import one_line
 from recovery.model.inputs.costs import dollars
 from recovery.model.suggestions import suggested
