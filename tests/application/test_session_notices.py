@@ -31,11 +31,11 @@ def count_notices(database_url, monkeypatch):
     def count():
         listener.execute("NOTIFY recovery")  # It arrives after all others.
         arrived = len(notices) - 1
-        notify.clear()
+        notices.clear()
         return arrived
 
     with psycopg.connect(database_url, autocommit=True) as listener:
-        listener.add_notify_handler(notify.append)
+        listener.add_notify_handler(notices.append)
         listener.execute("LISTEN recovery")
         yield count
 
