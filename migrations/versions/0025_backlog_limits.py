@@ -23,7 +23,7 @@ def upgrade() -> None:
     )
     op.execute(
         f"CREATE INDEX ix_{prefix}tasks_unusual_ends ON {prefix}tasks "
-        "((CASE WHEN (received_at > ended_at) THEN received_at ELSE ended_at END)) "
+        "(state, (CASE WHEN (received_at > ended_at) THEN received_at ELSE ended_at END)) "
         "WHERE ended_at IS NOT NULL AND (state <> 'done' OR ended_at > received_at + 600)"
     )
 

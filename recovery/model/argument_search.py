@@ -7,18 +7,20 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, date, datetime, time
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from recovery.model.encoding.canonical import canonical_json
-from recovery.model.labels import printed_argument
+from recovery.model.labels import printed_argument, printed_call
 from recovery.model.messages import FUNCTION_KEY
-from recovery.model.secrets import DECIMAL, is_secret, masked
+from recovery.model.secrets import AMOUNT_NAME, DECIMAL, is_secret, masked
 
-NAMED_VALUE: Final = re.compile(r"""["']?(?P<name>[\w-]+)["']?\s*[=:]\s*(?P<value>.+)""")
+NAMED_VALUE: Final = re.compile(r"""(?P<quote>["'])?(?P<name>[\w-]+)(?(quote)["']\s*[=:]|\s*=)(?P<value>.+)""")
+PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*).*)")
+"""Matches a call that has no arguments, or whose arguments a task list has shortened or masked."""
 CONSTANTS: Final = {"true": True, "false": False, "null": None, "UTC": UTC, "utc": UTC}
 CONSTRUCTORS: Final[dict[str, Any]] = {
     "Decimal": Decimal,
@@ -27,9 +29,9 @@ CONSTRUCTORS: Final[dict[str, Any]] = {
     "date": date,
     "datetime": datetime,
     "time": time,
-    "dict": dict,
+    "timedelta": lambda *args, **units: timedelta(*args, **units).total_seconds(),
 }
-NO_VALUE: Final = (SyntaxError, ValueError, TypeError, ArithmeticError, KeyError, AttributeError, RecursionError)
+NO_VALUE: Final = (SyntaxError, ValueError, TypeError, ArithmeticError, LookupError, RecursionError)
 """What is raised for a text that is no Python value."""
 
 
@@ -45,6 +47,8 @@ class Term(NamedTuple):
         stored = masked(stored)
         if self.text in (json.dumps(stored), printed_argument(stored)):
             return True
+        if self.name == FUNCTION_KEY:
+            return f".{stored}".endswith(f".{self.text}")
         return any(_is_equal(value, stored) for value in self.values)
 
 
@@ -53,6 +57,10 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
     Nested values are searched too. Secrets never match.
     """
+    if PRINTED_CALL.fullmatch(wanted) and (call := printed_call(payload)):
+        start = wanted.removesuffix("…")  # A terminal may have cut the line.
+        if call.startswith(start) or call.partition("(")[2].startswith(start):
+            return True
     return any(
         all(any(map(term.matches, _values_in(payload, term.name))) for term in terms) for terms in _readings(wanted)
     )
@@ -63,14 +71,13 @@ def search_substrings(wanted: str) -> set[str]:
 
     This lets SQL rule out most tasks before Python checks the rest.
     """
-    parts: set[str] = set()
+    parts = {printed["word"]} if (printed := PRINTED_CALL.fullmatch(wanted)) else set()
     for *_, term in _readings(wanted):
-        if term.text.startswith('"') and term.text.endswith("…"):
-            parts.add(max(term.text[1:-1].split(), key=len, default=""))
-        elif term.text.startswith(("[", "{")):
-            parts.add(max(re.findall(r"\w+", term.text) if term.text.endswith("…") else (), key=len, default=""))
+        # In a list, a long value is shortened, and has single spaces.
+        if term.text.endswith("…") or (term.text.startswith(('"', "[", "{")) and " " in term.text):
+            parts.add(max(re.findall(r"\w+", term.text), key=len, default=""))
         parts.update(part for value in term.values for part in _substrings(value))
-    return parts
+    return {part for part in parts if not any(other in part for other in parts - {part})}
 
 
 @lru_cache(maxsize=64)
@@ -82,20 +89,31 @@ def _readings(wanted: str) -> list[list[Term]]:
     for source in (wanted.strip(), f"_({wanted})"):
         with suppress(*NO_VALUE):
             call = ast.parse(source, mode="eval").body
-            if isinstance(call, ast.Call) and call.keywords and not call.args:
-                function = ast.unparse(call.func)
+            if isinstance(call, ast.Call) and (call.keywords or (call.args and not source.startswith("_("))):
+                function = re.sub(r"\.(send|message)$", "", ast.unparse(call.func))
                 terms = [] if function == "_" else [_term(FUNCTION_KEY, function)]
-                terms += [_term(each.arg, str(ast.get_source_segment(source, each.value))) for each in call.keywords]
+                for name, node in [
+                    *((None, each) for each in call.args),
+                    *((kw.arg, kw.value) for kw in call.keywords),
+                ]:
+                    terms.append(_term(name, str(ast.get_source_segment(source, node))))
                 readings.append(terms)
     return readings
 
 
 def _term(name: str | None, text: str) -> Term:
     values: list[Any] = [text, text.strip()]
+    text = text.strip()
     with suppress(*NO_VALUE):
         values.append(json.loads(text))
     with suppress(*NO_VALUE):
-        values.append(_evaluated(ast.parse(text.strip(), mode="eval").body))
+        node = ast.parse(text, mode="eval").body
+        if ast.get_source_segment(text, node) == text:  # Otherwise Python has taken a part of it for a comment.
+            values.append(_evaluated(node))
+    if member := re.fullmatch(r"[A-Z]\w*\.([A-Z][A-Z0-9_]*)", text):  # An enum is stored by its value.
+        values += [member[1], member[1].lower()]
+    if name is not None and AMOUNT_NAME.search(name) and DECIMAL.fullmatch(text):
+        values.append(Decimal(text))  # Under other names, "1.10" may be a version, and not the same as 1.1.
     for quoted in [value for value in values if isinstance(value, str)]:
         if name is not None and quoted != text:  # `order="7"` finds the number too.
             with suppress(*NO_VALUE):
@@ -104,7 +122,7 @@ def _term(name: str | None, text: str) -> Term:
             values.append(UUID(quoted))
         with suppress(ValueError):
             values += [datetime.fromisoformat(quoted)] if ":" in quoted else []
-    return Term(name, text, (*values, text.strip('"')))
+    return Term(name, text, (*values, text.removeprefix('"').removesuffix('"')))
 
 
 def _evaluated(node: ast.expr) -> Any:
@@ -120,6 +138,8 @@ def _evaluated(node: ast.expr) -> Any:
             return {str(_evaluated(key)): _evaluated(item) for key, item in zip(keys, items, strict=True) if key}
         case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), args=items, keywords=keywords):
             named = {str(each.arg): _evaluated(each.value) for each in keywords}
+            if named and not items and name[0].isupper():  # A dataclass or a model.
+                return named
             return CONSTRUCTORS[name](*map(_evaluated, items), **named)
     return ast.literal_eval(node)
 
@@ -142,8 +162,8 @@ def _is_equal(wanted: Any, stored: Any) -> bool:
     if isinstance(wanted, list):
         return isinstance(stored, list) and len(wanted) == len(stored) and all(map(_is_equal, wanted, stored))
     if isinstance(wanted, dict):
-        has_same_keys = isinstance(stored, dict) and wanted.keys() == stored.keys()
-        return has_same_keys and all(_is_equal(item, stored[key]) for key, item in wanted.items())
+        has_keys = isinstance(stored, dict) and wanted.keys() <= stored.keys() and bool(wanted) == bool(stored)
+        return has_keys and all(_is_equal(item, stored[key]) for key, item in wanted.items())
     if isinstance(wanted, Decimal):
         return wanted.is_finite() and DECIMAL.fullmatch(str(stored)) is not None and Decimal(str(stored)) == wanted
     if isinstance(wanted, UUID):
@@ -160,11 +180,12 @@ def _substrings(value: Any) -> list[str]:
         return [canonical_json(str(value)).encode(errors="replace").decode()]
     if value is None or isinstance(value, bool):
         return [canonical_json(value)]
-    if isinstance(value, int | float) and abs(value) < 1e15:
-        forms = {repr(abs(float(value))), *([repr(abs(int(value)))] if value == int(value) else [])}
-        return [form + end for form in forms for end in ",}]"]
-    if isinstance(value, int):
-        return [str(value), "e+"]
-    if isinstance(value, list) and value:
-        return _substrings(value[0])
-    return [""]
+    if isinstance(value, int | float) and 1e-4 <= abs(value) < 1e15:
+        digits = str(int(abs(value)))
+        # A few digits would be in most payloads, so include what follows them.
+        return [digits] if len(digits) > 3 else [digits + end for end in ".,}]"]
+    if isinstance(value, datetime) and 1 < value.year < 9999:  # In another time zone, it may be another day.
+        return [str(value.date() + timedelta(days)) for days in (-1, 0, 1)]
+    if isinstance(value, list | dict) and value:
+        return _substrings(next(iter(value)))
+    return [str(value)] if type(value) is date else [""]

@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
@@ -75,11 +75,14 @@ def call_of(task: Task) -> str | None:
 
     Secrets are masked, but other arguments can still be private. Use the result only in task lists and task details.
     """
-    if task.function is None:
-        return None
-    named = ((name, value) for name, value in masked(task.payload).items() if name != FUNCTION_KEY)
+    return None if task.function is None else printed_call(task.payload)
+
+
+def printed_call(payload: dict[str, Any]) -> str:
+    """Format the payload of a task function as a task list shows it."""
+    named = ((name, value) for name, value in masked(payload).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
-    return f"{task.function}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
+    return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
 
 def printed_argument(value: object) -> str:

@@ -14,6 +14,7 @@ from recovery import App, InboxRepository, InvalidEnvelope, Message, Queue, Queu
 from recovery.cli.app import app as command_line
 from recovery.storage.log import warn_once
 from recovery.testing import run_claimable
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 from tests.plugins.service import ApiInThread
 
@@ -110,6 +111,46 @@ def test_17_9_work_that_was_accepted_is_exempt(shop, plain_engine):
     assert shop.count_tasks(queue="mail", state="pending") == 7
 
 
+def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way):
+    """Otherwise they would fail, stay in the queue, and keep it full."""
+    way.app.on_failure(lambda error, claim: shop.send("mail", {"from": "hook"}))
+
+    @way.app.task(max_attempts=1)
+    def fan_out():
+        shop.send("mail", {})
+        shop.send_all([Message("mail", {})] * 2)
+        raise LookupError
+
+    fill(shop)
+    shop.send(fan_out.message())
+    run_claimable(shop, way.app)
+    assert shop.count_tasks(queue="mail") == 7
+    with pytest.raises(QueueFull):
+        shop.send("mail", {})
+
+
+def test_17_9_a_small_queue_accepts_tasks_as_soon_as_it_has_room(shop, seconds):
+    fill(shop)
+    with pytest.raises(QueueFull):
+        shop.send("mail", {})
+    shop.claim("w", ["mail"])
+    assert not shop.send("mail", {}).duplicate
+
+
+def test_17_9_a_large_queue_near_its_limit_is_seldom_counted(shop, seconds):
+    fill(shop, 2_000)
+    shop.claim_batch("w", 10, ["mail"])
+    seconds[0] += 1
+    counts = []
+    sa.event.listen(shop.engine, "before_cursor_execute", lambda *event: counts.append("count(" in event[2]))
+    for _ in range(10):
+        shop.send("mail", {})
+    for _ in range(10):
+        with pytest.raises(QueueFull):
+            shop.send("mail", {})
+    assert sum(counts) == 2
+
+
 def test_17_9_a_refusal_leaves_the_callers_transaction_usable(shop, plain_engine):
     fill(shop)
     with plain_engine.begin() as connection:
@@ -167,7 +208,7 @@ def test_17_9_a_role_that_cannot_read_the_limits_goes_on_sending(shop, plain_eng
     assert caplog.text.count("GRANT SELECT ON task_backlog_limits") == 1
 
 
-def test_17_9_the_command_sets_and_shows_the_limit(database_url):
+def test_17_9_the_command_sets_and_shows_the_limit(database_url, tmp_path):
     def run(*arguments, code=0):
         ran = CliRunner(env={"RECOVERY_URL": database_url}).invoke(command_line, arguments)
         assert ran.exit_code == code, ran.output
@@ -183,14 +224,17 @@ def test_17_9_the_command_sets_and_shows_the_limit(database_url):
         queue.send("mail", {})
         assert "'mail' is full, and refuses new tasks" in run("status")
         assert "Limits of 'mail': 2 at a time." in run("limit", "mail", "--no-backlog")
-        queue.limit("mail", backlog=5)
+        queue.limit("mail", backlog=12)
+        file = tmp_path / "messages.jsonl"
+        file.write_text('{"payload": {}}\n' * 20)
+        assert "Line 3 was refused" in run("send", "--as", "me", "--to", "mail", "--file", str(file), code=1)
         assert "Limits of 'mail': none." in run("limit", "mail", "--remove")
 
 
 @pytest.mark.slow
 def test_17_9_the_service_answers_429(database_url, monkeypatch):
-    with Queue.open(database_url) as queue, ApiInThread(database_url) as api:
-        token = queue.create_token("ann", operates=True, sends_to=["mail"])
+    with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
+        token = queue.create_token("ann", operates=True, sends_to=["mail"], works_on=["default"])
         monkeypatch.setenv("RECOVERY_TOKEN", token)
         with Queue.open(api.url) as remote:
             remote.limit("mail", running=2)
@@ -206,5 +250,10 @@ def test_17_9_the_service_answers_429(database_url, monkeypatch):
             )
             assert (answer.status, answer.headers["Retry-After"]) == (429, "1")
             assert "is full" in api.page("/", Cookie=f"recovery={token}")[1]
+            app = App()
+            app.handler("default")(lambda payload: remote.send("mail", {}).duplicate)
+            queue.send("default", {})
+            Worker(remote, app).run(drain=True)
+            assert queue.count_tasks(queue="mail") == 4
             remote.limit("mail", backlog=None)
             assert not remote.send("mail", {}).duplicate

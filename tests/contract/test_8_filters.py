@@ -1,8 +1,9 @@
 """Searches by time and by argument find what people mean (clause 8.2)."""
 
 import random
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from uuid import UUID
 
 import pytest
@@ -14,6 +15,10 @@ from tests.upgrade.samples import run_script
 
 NOW = 2_000_000.0
 ID = UUID("a8098c1a-f86e-11da-bd1a-00112444be1e")
+
+
+class Plan(Enum):
+    PRO = "pro"
 
 
 def store(url, rows):
@@ -90,7 +95,8 @@ def shop(open_queue):
 
     @app.task(name="bill")
     def bill(order: int, name: str, rate: float, price: Decimal, paid: bool, note: str | None, items: list[int],
-             address: dict[str, str], user: UUID, day: date, at: datetime, text: str, password: str):  # fmt: skip
+             address: dict[str, str], user: UUID, day: date, at: datetime, text: str, password: str,
+             version: str = "", plan: Plan | None = None, wait: timedelta | None = None):  # fmt: skip
         pass
 
     queue = open_queue(principal="shop")
@@ -111,7 +117,9 @@ def shop(open_queue):
         "word " * 30,
     )
     other = (1, "True", 0.5, Decimal(5), False, "None.", [4, 5], {}, UUID(int=1), date.min, at.replace(day=9), "1000x")
-    queue.send_all([bill.message(*wanted, "hunter22"), bill.message(*other, "other")])
+    queue.send_all(
+        [bill.message(*wanted, "hunter22", "1.10", Plan.PRO, timedelta(hours=1)), bill.message(*other, "other")]
+    )
     assert len(run_claimable(queue, app)) == 2
     return queue
 
@@ -123,12 +131,14 @@ FOUND = r"""
     items=[3, 4] | items=(3,4) | [3, 4] | 'Köln' | city='Köln' | address={"city": "Köln", "token": "***"}
     A8098C1A-F86E-11DA-BD1A-00112444BE1E | user=UUID('a8098c1a-f86e-11da-bd1a-00112444be1e') | day=2026-01-02
     day=date(2026, 1, 2) | at=2026-01-02 10:30:00+00:00 | at=datetime.datetime(2026, 1, 2, 10, 30, tzinfo=timezone.utc)
-    text="word word word word word word word wor…
+    text="word word word word word word word wor… | price=19.9 | bill.send(order=1000) | bill(1000) | {"order": 1000}
+    address=Address(city="Köln") | plan=Plan.PRO | wait=timedelta(hours=1)
 """
 NOT_FOUND = r"""
     100 | order=1000, paid=False | ship(order=1000) | paid=1 | rate=1000 | items=[4, 3] | köln | word | hunter22
     password='hunter22' | address={"city": "Köln", "token": "hunter22"} | bill | print(1) | ((((( | 1e999 | {[]}
-    Decimal("sNaN") | date(0, 0, 0) | "\ud800" | -x | **a | NaN
+    Decimal("sNaN") | date(0, 0, 0) | "\ud800" | -x | **a | NaN | order:1000 | 1000 #1 | ship(1000)
+    version=1.1
 """
 
 
@@ -139,10 +149,19 @@ def test_8_2_an_argument_is_compared_by_its_value(shop, searches, orders):
         assert shop.count_tasks(argument=search) == len(orders), search
 
 
-def test_8_2_a_call_can_be_copied_from_the_list(open_queue):
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {},
+        {"to": ["a b", 'c"'], "größe": -1.5, "extra": {"a": None}},
+        {"body": "Your order is on its way, and will arrive soon", "to": "ada"},
+        {"password": "hunter22", "text": "two  spaces"},
+        dict.fromkeys("abcdef", "x" * 30),
+    ],
+)
+def test_8_2_a_call_can_be_copied_from_the_list(open_queue, arguments):
     queue = open_queue(principal="shop")
-    payload = {"recovery:function": "mail.send", "to": ["a b", 'c"'], "größe": -1.5, "extra": {"a": None}}
-    queue.send("default", payload)
-    queue.send("default", payload | {"größe": 1.5})
+    queue.send("default", {"recovery:function": "shop.mail", **arguments})
+    queue.send("default", {"recovery:function": "shop.mail", "other": 1})
     first = queue.tasks(newest=False)[0]
     assert queue.tasks(argument=call_of(first)) == [first]

@@ -454,6 +454,7 @@ def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics)
                 inserts(failed, first, count // 100)
                 + inserts(done, first + count // 100, count - count // 100)
                 + f"UPDATE tasks SET received_at = number * 100, ended_at = number * 100 + 1 WHERE number >= {first};"
+                + "UPDATE tasks SET ended_at = received_at + 1 WHERE number = 700;"
                 + "ANALYZE;" * (statistics == "fresh"),
             )
             queue.engine.dispose()
@@ -470,6 +471,13 @@ def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics)
                 assert measure(f"count {name}", queue.count_tasks, with_retried=False, **criteria) == 30
             for state in ("failed", "pending", "open"):
                 assert not measure(f"list {state} since", queue.tasks, since=end - 3_000, state=state)
+            # Without statistics, PostgreSQL cannot know that few tasks are open.
+            for state in ("running", "pending", "open", "retrying", "expired") if statistics == "fresh" else ():
+                assert not measure(f"list {state}", queue.tasks, state=state)
+                assert not measure(f"count {state}", queue.count_tasks, state=state, key="build-7")
+                assert measure("reply", queue.replies, "task 777")
+            run_script(database_url, f"UPDATE tasks SET ended_at = {end + 50} WHERE number = 700;")
+            assert len(measure("list a late end", queue.tasks, ended_since=end + 10)) == 1
             assert measure("list", queue.tasks)
             assert measure("task", queue.task, "task 77")
             assert measure("wait", queue.runtime.ended_task, "task 77")

@@ -53,7 +53,7 @@ class ContinuationSql(Sql):
         message.has_default_attempts = bool(row.has_default_attempts)
         child = make_child(message, row)
         child.hops = row.hops  # A continuation does not count as another hop.
-        (ack,) = MessageSql(self.unit).receive_within_limits([child])
+        (ack,) = MessageSql(self.unit).receive([child])
         if not ack.duplicate:
             checkpoint = {"number": self.lookups.existing(ack.task_id).number, "data": self._first_checkpoint(row)}
             self.insert(self.tables.checkpoints, [checkpoint])

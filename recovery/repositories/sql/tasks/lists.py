@@ -183,10 +183,11 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             root = sa.select(inbox.c.number).where(inbox.c.task_id == value).correlate(None)
             chain = sa.union_all(root, sa.select(inbox.c.number).where(inbox.c.root == root.scalar_subquery()))
             condition = is_any(tasks.c.number, chain.scalar_subquery())
-        case "function" | "argument":
+        case "function":
             member = f"{canonical_json(FUNCTION_KEY)}:{canonical_json(value)}"
-            others = sa.func.replace(inbox.c.payload, member, "")
-            condition = others != inbox.c.payload if name == "function" else _may_have_argument(others, value)
+            condition = sa.func.replace(inbox.c.payload, member, "") != inbox.c.payload
+        case "argument":
+            condition = _may_have_argument(inbox.c.payload, value)
         case "message_id":
             is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
             own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)

@@ -1,13 +1,13 @@
-"""Turn a time filter into ranges of task numbers, so that a list need not read the whole history (clause 8.2).
+"""Turn a filter's times and state into task numbers, so that a list need not read the whole history (clause 8.2).
 
 Tasks are numbered in order of receipt, so a search by number finds where a period begins and ends. Matches outside that
 range have had a wrong clock, or have ended long after their receipt. Indexes find those, unless they are done and had a
-wrong clock. For them, the range is widened wherever the search sees times that are out of order.
+wrong clock. For their sake, the range is not narrowed if the search sees times that are out of order.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import pairwise
 from typing import Any, Final
@@ -26,18 +26,24 @@ MARGIN_SECONDS: Final = 60
 """How far the times of concurrent senders may be out of order."""
 MARGIN_TASKS: Final = 200
 """The search ends at this distance from its target, and then checks as many tasks beyond the range."""
+LISTED_MAX: Final = 1_000
+"""The most tasks that are looked up one by one. If there are more, a range is read."""
+UNSUCCESSFUL: Final = (*states.TASK_BAD_ENDS, states.CANCELLED)
 
 
 class TimeRanges(Sql):
     """Finds the task numbers between which the matches of a time filter lie."""
 
     def conditions(self, wanted: TaskFilter, *, newest: bool, after: Any = None) -> Iterator[sa.ColumnElement[bool]]:
-        """Yield conditions on the task number, in list order, that together cover all matches of the time filter.
+        """Yield conditions on the task number, in list order, that together cover all matches of a filter.
 
         `after` is SQL for the number at which the previous page ended. Each range is looked up only when it is needed.
         """
         tasks = self.tables.tasks
-        if not time_conditions(tasks, wanted):
+        if wanted.state not in (None, states.DONE) and (few := self._few(self._indexed(wanted))) is not None:
+            yield few
+            return
+        if not has_time(wanted):
             yield sa.true()
             return
         row: Any = self.execute(sa.select(*number_range(tasks), sa.null() if after is None else after)).one()
@@ -53,9 +59,10 @@ class TimeRanges(Sql):
         for bottom, top, is_outside in ranges[::-1] if newest else ranges:
             if after_number is not None and (bottom >= after_number if newest else top <= after_number):
                 continue
-            numbers = self._outliers(wanted, bottom, top) if is_outside else [bottom, top]
-            if numbers:
-                yield tasks.c.number.between(min(numbers), max(numbers))
+            if not is_outside:
+                yield tasks.c.number.between(bottom, top)
+            elif bottom <= top:
+                yield self._outliers(wanted, bottom, top)
 
     def _edge(self, outer: int, inner: int, at: float) -> int:
         """Search from the number `outer` towards `inner`, and return a number just before the tasks pass a time."""
@@ -78,21 +85,43 @@ class TimeRanges(Sql):
         time = self.execute(sa.select(nearest).where(is_beyond)).scalar()
         return outer if time is not None and sign * (time - at) >= MARGIN_SECONDS else edge
 
-    def _outliers(self, wanted: TaskFilter, bottom: int, top: int) -> list[int]:
-        """Return the lowest and the highest number in a range of each kind of matching task that has an index."""
-        if bottom > top:
-            return []
+    def _indexed(self, wanted: TaskFilter) -> list[sa.Select[Any]]:
+        """Build queries for the numbers of the tasks in the wanted period that partial indexes can find."""
         tasks = self.tables.tasks
         start = max((at for at in (wanted.since, wanted.ended_since) if at is not None), default=-TIME_MAX)
-        kinds = []
-        if wanted.state is None or wanted.state in states.TASK_ENDED:
-            kinds.append(sa.and_(sa.text(UNUSUAL_END), last_event_at(tasks) >= start))
+        is_unusual = sa.and_(sa.text(UNUSUAL_END), last_event_at(tasks) >= start)
+        kinds: list[sa.ColumnElement[bool]] = []
+        if names := [name for name in UNSUCCESSFUL if wanted.state in (None, name)]:
+            kinds.append(is_unusual & in_state(tasks, *names))
+        if wanted.ended_since is not None and wanted.state in (None, states.DONE):
+            is_in_time = last_event_at(tasks) < (TIME_MAX if wanted.ended_until is None else wanted.ended_until)
+            kinds.append(is_unusual & in_state(tasks, states.DONE) & is_in_time)
         if wanted.state not in states.TASK_ENDED and wanted.ended_since is None and wanted.ended_until is None:
             kinds += [in_state(tasks, *states.TASK_ACTIVE), is_parked(tasks)]
-        number = tasks.c.number + 0  # Otherwise the planner would scan the range.
-        extremes = sa.select(sa.func.min(number), sa.func.max(number))
-        extremes = extremes.where(number.between(bottom, top), *time_conditions(tasks, wanted))
-        return [end for kind in kinds for end in self.execute(extremes.where(kind)).one() if end is not None]
+        # The "+ 0" keeps the planner from scanning a range of numbers.
+        return [sa.select(tasks.c.number + 0).where(kind, *time_conditions(tasks, wanted)) for kind in kinds]
+
+    def _few(self, queries: Sequence[sa.Select[Any]]) -> sa.ColumnElement[bool] | None:
+        """Return a condition that lists the numbers that the queries find, or None if there are too many."""
+        numbers = [number for query in queries for number in self.execute(query.limit(LISTED_MAX + 1)).scalars()]
+        if len(numbers) > LISTED_MAX:
+            return None
+        return self.tables.tasks.c.number.in_(numbers) if numbers else sa.false()
+
+    def _outliers(self, wanted: TaskFilter, bottom: int, top: int) -> sa.ColumnElement[bool]:
+        """Return a condition on the task number that covers the matches that indexes find in a range."""
+        number = self.tables.tasks.c.number
+        queries = [query.where((number + 0).between(bottom, top)) for query in self._indexed(wanted)]
+        if (few := self._few(queries)) is not None:
+            return few
+        extremes = (query.with_only_columns(sa.func.min(number + 0), sa.func.max(number + 0)) for query in queries)
+        ends = [end for query in extremes for end in self.execute(query).one() if end is not None]
+        return number.between(min(ends, default=top), max(ends, default=bottom))
+
+
+def has_time(wanted: TaskFilter) -> bool:
+    """Return whether a filter has a time. Its queries then need `by_index`."""
+    return any(at is not None for at in (wanted.since, wanted.until, wanted.ended_since, wanted.ended_until))
 
 
 def time_conditions(tasks: sa.Table, wanted: TaskFilter) -> list[sa.ColumnElement[bool]]:
