@@ -6,14 +6,16 @@ The URL comes from `-x url=…`, else RECOVERY_URL, else `sqlalchemy.url`. Witho
 
 from __future__ import annotations
 
+import os
 import sys
 import warnings
 from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
-from alembic import context
+from alembic import command, context
 from alembic.runtime.migration import MigrationContext
+from alembic.util import CommandError
 
 from recovery.storage import schema
 from recovery.storage.backends import backend_of_url, parse_url
@@ -23,6 +25,8 @@ from recovery.storage.settings import url_in_environment, url_or_default
 from recovery.storage.upgrades import revisions
 from recovery.storage.urls import without_secrets
 
+if getattr(context.config.cmd_opts, "cmd", [None])[0] is command.downgrade:
+    raise CommandError("There is no downgrade. Restore a backup instead.")
 extra = context.get_x_argument(as_dictionary=True)
 requested_url = extra.get("url")
 if requested_url is None and not url_in_environment():
@@ -45,8 +49,9 @@ def run(connection: sa.Connection | None) -> bool:
 
 
 def is_compared(_object: Any, name: str | None, kind: str, *_: Any) -> bool:
-    """Leave out an application's tables, and the one index on an expression, which Alembic cannot compare."""
-    return name in metadata.tables if kind == "table" else name != f"ix_{tables.tasks.name}_overdue"
+    """Leave out an application's tables, and the indexes on expressions, which Alembic cannot compare."""
+    on_expressions = (f"ix_{tables.tasks.name}_overdue", f"ix_{tables.tasks.name}_unusual_ends")
+    return name in metadata.tables if kind == "table" else name not in on_expressions
 
 
 def number_revision(_migration: MigrationContext, _revision: Any, scripts: list[Any]) -> None:
@@ -76,4 +81,6 @@ if context.is_offline_mode():
         run(None)
 else:
     print(f"Database: {without_secrets(url)}", file=sys.stderr)  # noqa: T201
+    if not (requested_url or url_in_environment()) and os.environ.get("DATABASE_URL"):
+        print('To use DATABASE_URL instead, run: alembic -x url="$DATABASE_URL" …', file=sys.stderr)  # noqa: T201
     upgrade(url, tables, run_online)

@@ -29,6 +29,14 @@ def test_without_a_url(anywhere):
     assert anywhere.run("status", "--json", **data).json_lines()[0]["received"] == 0
 
 
+def test_a_command_says_that_it_does_not_use_database_url(anywhere):
+    variables = {"XDG_DATA_HOME": str(anywhere.folder), "DATABASE_URL": "postgresql://me:hunter2@localhost/shop"}
+    note = anywhere.run("migrate", **variables).err
+    assert '--url "$DATABASE_URL"' in note
+    assert "hunter2" not in note
+    assert "DATABASE_URL" not in anywhere.run("migrate", "--url", "sqlite:///named.db", **variables).err
+
+
 def test_migrate_prints_the_statements(anywhere, backend):
     """`--sql` needs no database."""
     url = {"sqlite": "sqlite:///none.db", "postgresql": "postgresql://host/none"}[backend]

@@ -118,6 +118,14 @@ def test_9_13_alembic_names_the_database_that_it_chooses(checkout, tmp_path, cho
 
 
 @pytest.mark.slow
+def test_9_13_alembic_names_database_url_and_refuses_a_downgrade_in_one_line(checkout):
+    assert 'alembic -x url="$DATABASE_URL"' in checkout("upgrade", "head", DATABASE_URL="sqlite:///shop.db").stderr
+    refused = checkout("downgrade", "-1")
+    assert refused.returncode
+    assert (refused.stdout + refused.stderr).strip() == "FAILED: There is no downgrade. Restore a backup instead."
+
+
+@pytest.mark.slow
 def test_9_13_alembic_checks_and_drafts_revisions(checkout, tmp_path, engine, empty_url):
     """Beside a table of the application, and with a schema and a prefix."""
     where = ("-x", f"url={empty_url}", "-x", "prefix=our_", "-x", "schema=jobs")
