@@ -17,7 +17,7 @@ jobs:
   make:
     name: make ${{ matrix.targets }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 50
     strategy:
       fail-fast: false
       matrix:

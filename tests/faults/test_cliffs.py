@@ -19,6 +19,7 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.queues import SETTINGS
 from tests.upgrade.samples import run_script
 
+pytestmark = pytest.mark.fresh_database
 QUEUES = ["default", *(f"empty-{number}" for number in range(29))]
 MANY = """(WITH RECURSIVE numbers(n) AS (SELECT -1 UNION ALL SELECT n - 1 FROM numbers WHERE n > -30000)
     SELECT n FROM numbers) AS numbers"""

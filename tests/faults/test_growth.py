@@ -28,6 +28,7 @@ from tests.plugins.queues import through_repositories
 from tests.plugins.seeds import SEEDS_VARIABLE
 from tests.upgrade.samples import run_script
 
+pytestmark = pytest.mark.fresh_database
 ROWS = 500
 """Of each crowd, at first."""
 STEPS_MAX = 10_000_000

@@ -20,6 +20,8 @@ from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.plugins.steps import attention
 from tests.upgrade.samples import run_script
 
+pytestmark = pytest.mark.fresh_database
+
 
 def work(queue, slots):
     app = App()

@@ -59,24 +59,6 @@ class PostgresServer:
         self.administer(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
         self._databases.discard(name)
 
-    def close_database(self, url: str) -> None:
-        """End the connections to a database, and refuse new ones."""
-        name = str(sa.make_url(url).database)
-        with contextlib.suppress(psycopg.errors.InvalidCatalogName):
-            self.administer(sql.SQL("ALTER DATABASE {} ALLOW_CONNECTIONS false").format(sql.Identifier(name)))
-        self.administer(
-            sql.SQL("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}").format(name)
-        )
-
-    def reopen_database(self, url: str) -> str:
-        """Give a closed database a new name, allow connections, and return its URL."""
-        old, new = str(sa.make_url(url).database), f"{self._prefix}_{next(self._numbers)}"
-        reopen = sql.SQL("ALTER DATABASE {0} RENAME TO {1}; ALTER DATABASE {1} ALLOW_CONNECTIONS true")
-        self.administer(reopen.format(sql.Identifier(old), sql.Identifier(new)))
-        self._databases.remove(old)
-        self._databases.add(new)
-        return self.url(new)
-
     def administer(self, statement: sql.SQL | sql.Composed) -> Any:
         """Run one statement outside a transaction, and return its first row, if there is one."""
         cursor = self._connection().execute(statement)

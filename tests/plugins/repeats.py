@@ -1,30 +1,22 @@
-"""To save time, CI runs some slow tests only on SQLite. The release check repeats them on PostgreSQL."""
+"""`make test` runs the upper layers on SQLite only. `.ci/run` repeats their tests on PostgreSQL."""
 
 from pathlib import Path
 
 import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
-REPEATED_PATHS = (
-    "cli",
-    "http",
-    "remote",
-    "worker",
-    "model/test_effects.py",
-    "proof/test_examples.py",
-    "proof/test_team.py",
-)
-"""These test the layers above the repositories, which depend least on the database."""
+UPPER_LAYERS = ("agents", "cli", "http", "remote", "worker")
+"""These depend least on the database, except where a function runs in a session."""
+SESSIONS = ("test_noted_sends.py", "test_session_sends.py", "test_sessions.py")
 
 
 def pytest_itemcollected(item):
-    is_slow_ci_test = item.get_closest_marker("slow") and not item.get_closest_marker("release")
-    if is_slow_ci_test and is_in_repeated_path(item) and repeats_sqlite_test(item):
-        item.add_marker(pytest.mark.release(part="repeats"))
+    if is_in_upper_layer(item) and repeats_sqlite_test(item) and not item.get_closest_marker("release"):
+        item.add_marker(pytest.mark.slow)
 
 
-def is_in_repeated_path(item):
-    return any(item.path.is_relative_to(TESTS / path) for path in REPEATED_PATHS)
+def is_in_upper_layer(item):
+    return any(item.path.is_relative_to(TESTS / path) for path in UPPER_LAYERS) and item.path.name not in SESSIONS
 
 
 def repeats_sqlite_test(item):

@@ -1,4 +1,4 @@
-"""`make test` has every clause of the contract on both databases, and no test falls between the three sets."""
+"""`make test` has every clause of the contract, CI has each on both databases, and every test is run."""
 
 import json
 import re
@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from tests.plugins.repeats import REPEATED_PATHS
 from tests.proof.environments import ROOT, run
 
 pytestmark = pytest.mark.slow
@@ -35,16 +34,18 @@ def is_in_make_test(markers):
     return markers.keys().isdisjoint({"slow", "release"})
 
 
-def test_make_test_has_every_clause_on_both_databases(collected):
+def test_make_test_has_every_clause_and_ci_has_it_on_both_databases(collected):
     clauses = re.findall(r"^[-|] (\d+\.\d+) ", (ROOT / "docs/reference/contract.md").read_text(), re.MULTILINE)
     single = {clause: [backend] for backend, listed in ONLY_ON.items() for clause in listed.split()}
     wanted = {(clause, backend) for clause in set(clauses) - set(ELSEWHERE) for backend in single.get(clause, BACKENDS)}
-    tested = {
-        (clause.replace("_", "."), backend)
+    tests = [
+        (clause.replace("_", "."), backend, markers)
         for name, backend, markers in collected
-        if is_in_make_test(markers)
         for clause in re.findall(r"\d+_\d+", re.search(r"::test((?:_\d+_\d+(?:_and)?)*)", name)[1])
-    }
+    ]
+    tested = {(clause, backend) for clause, backend, markers in tests if "release" not in markers}
+    in_make_test = {clause for clause, _, markers in tests if is_in_make_test(markers)}
+    assert sorted({clause for clause, _ in wanted} - in_make_test) == []
     assert len(clauses) > 200
     assert sorted(wanted - tested, key=str) == []
 
@@ -53,16 +54,6 @@ def test_make_test_has_every_race(collected):
     """Only their hundred rounds are left to the release check."""
     races = [(name.partition("[")[0], backend, markers) for name, backend, markers in collected if "/races/" in name]
     assert {race[:2] for race in races} == {race[:2] for race in races if is_in_make_test(race[2])}
-
-
-def test_ci_runs_on_sqlite_what_the_release_check_repeats_on_postgresql(collected):
-    """A test that runs only on PostgreSQL must stay in CI."""
-    paths = tuple(f"tests/{path}" for path in REPEATED_PATHS)
-    tests = [(name.partition("[")[0], *details) for name, *details in collected if name.startswith(paths)]
-    repeated = {name for name, _, markers in tests if markers.get("release") == "repeats"}
-    in_ci_on_sqlite = {name for name, backend, markers in tests if backend == "sqlite" and "release" not in markers}
-    assert repeated
-    assert repeated <= in_ci_on_sqlite
 
 
 def test_a_target_runs_each_test(collected):
