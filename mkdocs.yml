@@ -28,6 +28,7 @@ nav:
   - Tasks:
       - docs/tasks/send.md
       - docs/tasks/handlers.md
+      - docs/tasks/workers.md
       - docs/tasks/limits.md
       - docs/tasks/workflows.md
       - docs/tasks/testing.md
@@ -35,6 +36,7 @@ nav:
       - docs/integrations/service.md
       - docs/integrations/webhooks.md
       - docs/integrations/agents.md
+      - docs/integrations/worktrees.md
   - Operations:
       - docs/operations/deploy.md
       - Team file: docs/operations/team-file.md
@@ -46,6 +48,7 @@ nav:
       - HTTP: docs/reference/http.md
       - Tables: docs/reference/tables.md
       - Contract: docs/reference/contract.md
+      - docs/reference/edge-cases.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/earlier-releases.md
   - Internals:

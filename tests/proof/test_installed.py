@@ -75,7 +75,7 @@ def test_the_wheel_runs_in_the_folder_of_the_checkout(installed, empty_url):
 
 def readme_uses(folder):
     """Save the example of the README, and return the commands of its three first uses."""
-    _, (_, example), _, *uses, _ = BLOCK.findall((ROOT / "README.md").read_text())
+    _, (_, example), _, _, *uses = BLOCK.findall((ROOT / "README.md").read_text())
     (folder / "shop.py").write_text(example)
     return [commands for _, commands in uses]
 
