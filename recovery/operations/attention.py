@@ -67,6 +67,7 @@ COLLECTS_SECONDS: Final = WEEK_SECONDS
 """How long after its last delivery a recipient is still expected to collect its replies."""
 STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
+"""How late a delivery and a schedule must be before they are reported. A restart or a deploy takes less."""
 SKIPS_MIN: Final = 3
 """How many consecutive runs a schedule must skip, because its last task is still open, before it is reported."""
 NEARLY_FULL: Final = 0.9

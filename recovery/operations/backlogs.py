@@ -34,6 +34,7 @@ from recovery.storage.schema import in_state
 
 BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
+"""A backlog must be at least this old and this large to be reported, because short bursts are normal."""
 RECENT_SECONDS: Final = 900
 KEY_HISTORY_SECONDS_MIN: Final = 600
 """The minimum length of history that is needed to analyze a single key's backlog.

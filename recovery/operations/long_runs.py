@@ -24,6 +24,7 @@ USUAL_RUNS_MIN: Final = 5
 MEDIAN_FACTOR: Final = 10
 P95_FACTOR: Final = 3
 LONGEST_FACTOR: Final = 2
+"""A task counts as hung only beyond all three multiples of its usual run times, so that slow outliers do not."""
 SEARCHED_TASKS_MAX: Final = 1_000_000
 """The maximum number of recent tasks to scan when looking for past runs of a rarely used function."""
 
