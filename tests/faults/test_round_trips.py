@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import signal
+import threading
 from dataclasses import replace
 
 import pytest
@@ -13,7 +15,17 @@ from sqlalchemy.orm import sessionmaker
 
 from benchmarks.harness.databases import Tables
 from benchmarks.torture.proxy import relaying
-from recovery import App, Fenced, Message, Queue, StatementFailed, migrate
+from recovery import (
+    App,
+    Fenced,
+    Message,
+    PayloadCollision,
+    Queue,
+    StatementFailed,
+    migrate,
+    open_engine,
+    prepare_engine,
+)
 from recovery.model.exchange import LOCKED, Action, Demand, Exchange, Update
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.testing import run_claimable
@@ -330,3 +342,49 @@ def test_9_17_the_drivers_autocommit_is_never_noticed(database_url):
         assert not raw.driver_connection.autocommit
         raw.close()
         assert queue.queues()[0].paused
+
+
+@only_postgresql
+@pytest.mark.parametrize("event", ["connect", "checkout"])
+def test_9_17_a_listener_may_run_sql_before_the_library_begins(database_url, event):
+    engine = open_engine(database_url)
+    with Queue(engine, principal="me") as queue:
+        sa.event.listen(engine, event, lambda driver, *_: driver.execute("SET TIME ZONE 'UTC'").close())
+        engine.dispose()
+        assert queue.task(queue.send("default", {}).task_id)
+    engine.dispose()
+
+
+@only_postgresql
+def test_9_17_a_failed_call_is_rolled_back_although_the_engine_skips_rollbacks_in_autocommit(database_url):
+    url = database_url.replace("postgresql:", "postgresql+psycopg:")
+    engine = prepare_engine(sa.create_engine(url, skip_autocommit_rollback=True))
+    with Queue(engine, principal="me") as queue:
+        queue.send("default", {}, message_id="m")
+        with pytest.raises(PayloadCollision):
+            queue.send("other", {}, message_id="m")
+        with engine.connect() as connection:
+            connection.exec_driver_sql("DELETE FROM tasks")
+            connection.rollback()
+        queue.send("default", {})
+        assert queue.count_tasks() == 2
+    engine.dispose()
+
+
+@only_postgresql
+def test_9_17_an_interruption_of_a_waiting_send_is_raised_as_it_is(database_url, plain_engine):
+    def interrupt(*_):
+        raise LookupError("mine")
+
+    with Queue.open(database_url, principal="me") as queue, plain_engine.connect() as other:
+        queue.send("default", {})
+        other.exec_driver_sql("LOCK inbox")
+        before = signal.signal(signal.SIGUSR1, interrupt)
+        timer = threading.Timer(0.3, signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1])
+        try:
+            timer.start()
+            with pytest.raises(LookupError, match="mine"):
+                queue.send("default", {})
+        finally:
+            timer.join()
+            signal.signal(signal.SIGUSR1, before)
