@@ -16,11 +16,12 @@ from uuid import UUID
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.labels import printed_argument, printed_call
 from recovery.model.messages import FUNCTION_KEY
-from recovery.model.secrets import AMOUNT_NAME, DECIMAL, is_secret, masked
+from recovery.model.secrets import DECIMAL, is_secret, masked
 
 NAMED_VALUE: Final = re.compile(r"""(?P<quote>["'])?(?P<name>[\w-]+)(?(quote)["']\s*[=:]|\s*=)(?P<value>.+)""")
 PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*).*)")
 """Matches a call that has no arguments, or whose arguments a task list has shortened or masked."""
+MONEY_NAME: Final = re.compile("(?i)amount|price|quantity|balance|total|cost|fee|sum")
 CONSTANTS: Final = {"true": True, "false": False, "null": None, "UTC": UTC, "utc": UTC}
 CONSTRUCTORS: Final[dict[str, Any]] = {
     "Decimal": Decimal,
@@ -35,6 +36,10 @@ NO_VALUE: Final = (SyntaxError, ValueError, TypeError, ArithmeticError, LookupEr
 """What is raised for a text that is no Python value."""
 
 
+class Fields(dict[str, Any]):
+    """Some fields of a dataclass or a model. The stored object may have others, with their defaults."""
+
+
 class Term(NamedTuple):
     """One value to look for: the text that was typed, and the values that it can mean."""
 
@@ -47,8 +52,6 @@ class Term(NamedTuple):
         stored = masked(stored)
         if self.text in (json.dumps(stored), printed_argument(stored)):
             return True
-        if self.name == FUNCTION_KEY:
-            return f".{stored}".endswith(f".{self.text}")
         return any(_is_equal(value, stored) for value in self.values)
 
 
@@ -89,14 +92,11 @@ def _readings(wanted: str) -> list[list[Term]]:
     for source in (wanted.strip(), f"_({wanted})"):
         with suppress(*NO_VALUE):
             call = ast.parse(source, mode="eval").body
-            if isinstance(call, ast.Call) and (call.keywords or (call.args and not source.startswith("_("))):
-                function = re.sub(r"\.(send|message)$", "", ast.unparse(call.func))
+            # A payload does not keep the order of its arguments, so positional ones could match other tasks.
+            if isinstance(call, ast.Call) and call.keywords and not call.args:
+                function = re.sub(r"\.(on|using|send|send_async|message)\b.*", "", ast.unparse(call.func))
                 terms = [] if function == "_" else [_term(FUNCTION_KEY, function)]
-                for name, node in [
-                    *((None, each) for each in call.args),
-                    *((kw.arg, kw.value) for kw in call.keywords),
-                ]:
-                    terms.append(_term(name, str(ast.get_source_segment(source, node))))
+                terms += [_term(each.arg, str(ast.get_source_segment(source, each.value))) for each in call.keywords]
                 readings.append(terms)
     return readings
 
@@ -110,9 +110,9 @@ def _term(name: str | None, text: str) -> Term:
         node = ast.parse(text, mode="eval").body
         if ast.get_source_segment(text, node) == text:  # Otherwise Python has taken a part of it for a comment.
             values.append(_evaluated(node))
-    if member := re.fullmatch(r"[A-Z]\w*\.([A-Z][A-Z0-9_]*)", text):  # An enum is stored by its value.
+    if member := re.fullmatch(r"[A-Z]\w*[a-z]\w*\.([A-Z][A-Z0-9_]*)", text):  # An enum is stored by its value.
         values += [member[1], member[1].lower()]
-    if name is not None and AMOUNT_NAME.search(name) and DECIMAL.fullmatch(text):
+    if name is not None and MONEY_NAME.search(name) and DECIMAL.fullmatch(text):
         values.append(Decimal(text))  # Under other names, "1.10" may be a version, and not the same as 1.1.
     for quoted in [value for value in values if isinstance(value, str)]:
         if name is not None and quoted != text:  # `order="7"` finds the number too.
@@ -139,7 +139,7 @@ def _evaluated(node: ast.expr) -> Any:
         case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), args=items, keywords=keywords):
             named = {str(each.arg): _evaluated(each.value) for each in keywords}
             if named and not items and name[0].isupper():  # A dataclass or a model.
-                return named
+                return Fields(named)
             return CONSTRUCTORS[name](*map(_evaluated, items), **named)
     return ast.literal_eval(node)
 
@@ -162,8 +162,9 @@ def _is_equal(wanted: Any, stored: Any) -> bool:
     if isinstance(wanted, list):
         return isinstance(stored, list) and len(wanted) == len(stored) and all(map(_is_equal, wanted, stored))
     if isinstance(wanted, dict):
-        has_keys = isinstance(stored, dict) and wanted.keys() <= stored.keys() and bool(wanted) == bool(stored)
-        return has_keys and all(_is_equal(item, stored[key]) for key, item in wanted.items())
+        has_keys = isinstance(stored, dict) and wanted.keys() <= stored.keys()
+        is_whole = has_keys and (isinstance(wanted, Fields) or len(wanted) == len(stored))
+        return is_whole and all(_is_equal(item, stored[key]) for key, item in wanted.items())
     if isinstance(wanted, Decimal):
         return wanted.is_finite() and DECIMAL.fullmatch(str(stored)) is not None and Decimal(str(stored)) == wanted
     if isinstance(wanted, UUID):

@@ -1,5 +1,6 @@
 """A backlog limit stops senders when too many tasks wait (clause 17.9)."""
 
+import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -111,8 +112,9 @@ def test_17_9_work_that_was_accepted_is_exempt(shop, plain_engine):
     assert shop.count_tasks(queue="mail", state="pending") == 7
 
 
-def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way):
+def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way, caplog):
     """Otherwise they would fail, stay in the queue, and keep it full."""
+    warn_once.cache_clear()
     way.app.on_failure(lambda error, claim: shop.send("mail", {"from": "hook"}))
 
     @way.app.task(max_attempts=1)
@@ -125,6 +127,7 @@ def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way):
     shop.send(fan_out.message())
     run_claimable(shop, way.app)
     assert shop.count_tasks(queue="mail") == 7
+    assert caplog.text.count("beyond its backlog limit") == 1
     with pytest.raises(QueueFull):
         shop.send("mail", {})
 
@@ -257,3 +260,27 @@ def test_17_9_the_service_answers_429(database_url, monkeypatch):
             assert queue.count_tasks(queue="mail") == 4
             remote.limit("mail", backlog=None)
             assert not remote.send("mail", {}).duplicate
+
+
+@pytest.mark.slow
+def test_17_9_a_program_that_a_worker_runs_may_send_to_a_full_queue(command):
+    with Queue.open(command.url, principal="shop") as queue:
+        fill(queue)
+        queue.send("default", {})
+        command.run(
+            "work",
+            "--drain",
+            "--",
+            sys.executable,
+            "-m",
+            "recovery",
+            "send",
+            "--url",
+            command.url,
+            "--as",
+            "me",
+            "--to",
+            "mail",
+            "hi",
+        )
+        assert queue.count_tasks(queue="mail") == 4

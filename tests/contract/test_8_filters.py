@@ -1,5 +1,6 @@
 """Searches by time and by argument find what people mean (clause 8.2)."""
 
+import itertools
 import random
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -7,10 +8,12 @@ from enum import Enum
 from uuid import UUID
 
 import pytest
+import sqlalchemy as sa
 
 from recovery import App, ManualClock, Queue
 from recovery.model.labels import call_of
 from recovery.testing import run_claimable
+from tests.plugins.databases import only_postgresql
 from tests.upgrade.samples import run_script
 
 NOW = 2_000_000.0
@@ -45,8 +48,9 @@ def listed(queue, **criteria):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
-def test_8_2_a_time_filter_finds_exactly_its_tasks(database_url, seed):
+def test_8_2_a_time_filter_finds_exactly_its_tasks(database_url, monkeypatch, seed):
     """The numbers have gaps, senders overlap, some tasks end days later, and some had a wrong clock."""
+    monkeypatch.setattr("recovery.repositories.sql.tasks.time_ranges.LISTED_MAX", 10_000 if seed % 2 else 20)
     rng = random.Random(seed)
     rows, number = [], 0
     for index in range(3_000):
@@ -131,13 +135,14 @@ FOUND = r"""
     items=[3, 4] | items=(3,4) | [3, 4] | 'Köln' | city='Köln' | address={"city": "Köln", "token": "***"}
     A8098C1A-F86E-11DA-BD1A-00112444BE1E | user=UUID('a8098c1a-f86e-11da-bd1a-00112444be1e') | day=2026-01-02
     day=date(2026, 1, 2) | at=2026-01-02 10:30:00+00:00 | at=datetime.datetime(2026, 1, 2, 10, 30, tzinfo=timezone.utc)
-    text="word word word word word word word wor… | price=19.9 | bill.send(order=1000) | bill(1000) | {"order": 1000}
+    text="word word word word word word word wor… | price=19.9 | bill.on(session).send(order=1000)
     address=Address(city="Köln") | plan=Plan.PRO | wait=timedelta(hours=1)
 """
 NOT_FOUND = r"""
     100 | order=1000, paid=False | ship(order=1000) | paid=1 | rate=1000 | items=[4, 3] | köln | word | hunter22
     password='hunter22' | address={"city": "Köln", "token": "hunter22"} | bill | print(1) | ((((( | 1e999 | {[]}
-    Decimal("sNaN") | date(0, 0, 0) | "\ud800" | -x | **a | NaN | order:1000 | 1000 #1 | ship(1000)
+    Decimal("sNaN") | date(0, 0, 0) | "\ud800" | -x | **a | NaN | order:1000 | 1000 #1 | bill(1000)
+    address={"city": "Köln"} | plan=BRK.PRO
     version=1.1
 """
 
@@ -165,3 +170,19 @@ def test_8_2_a_call_can_be_copied_from_the_list(open_queue, arguments):
     queue.send("default", {"recovery:function": "shop.mail", "other": 1})
     first = queue.tasks(newest=False)[0]
     assert queue.tasks(argument=call_of(first)) == [first]
+
+
+@only_postgresql
+def test_8_2_a_callers_list_finds_a_task_that_changes_between_its_statements(open_queue, plain_engine, database_url):
+    queue = open_queue(principal="shop")
+    queue.send("default", {})
+    states = itertools.cycle(["suspended", "pending"])
+
+    def change_state(*_):
+        run_script(database_url, f"UPDATE tasks SET state = '{next(states)}';")
+
+    with plain_engine.begin() as connection:
+        sa.event.listen(connection, "after_cursor_execute", change_state)
+        for _ in range(2):
+            assert queue.on(connection).count_tasks(state="open") == 1
+            change_state()

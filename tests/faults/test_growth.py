@@ -476,7 +476,7 @@ def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics)
             for state in ("running", "pending", "open", "retrying", "expired") if statistics == "fresh" else ():
                 assert not measure(f"list {state}", queue.tasks, state=state)
                 assert not measure(f"count {state}", queue.count_tasks, state=state, key="build-7")
-                assert measure("reply", queue.replies, "task 777")
+            assert measure("reply", queue.replies, "task 777")
             run_script(database_url, f"UPDATE tasks SET ended_at = {end + 50} WHERE number = 700;")
             assert len(measure("list a late end", queue.tasks, ended_since=end + 10)) == 1
             assert measure("list", queue.tasks)

@@ -18,6 +18,7 @@ from recovery.model import states
 from recovery.model.filters import TaskFilter
 from recovery.model.validation import TIME_MAX
 from recovery.repositories.sql.common import Sql, first_by
+from recovery.storage.backends.sql import is_any
 from recovery.storage.schema import UNUSUAL_END, USUAL_LIFE_SECONDS, in_state, is_parked, last_event_at
 
 PROBES: Final = 16
@@ -26,7 +27,7 @@ MARGIN_SECONDS: Final = 60
 """How far the times of concurrent senders may be out of order."""
 MARGIN_TASKS: Final = 200
 """The search ends at this distance from its target, and then checks as many tasks beyond the range."""
-LISTED_MAX: Final = 1_000
+LISTED_MAX: Final = 10_000
 """The most tasks that are looked up one by one. If there are more, a range is read."""
 UNSUCCESSFUL: Final = (*states.TASK_BAD_ENDS, states.CANCELLED)
 
@@ -102,11 +103,13 @@ class TimeRanges(Sql):
         return [sa.select(tasks.c.number + 0).where(kind, *time_conditions(tasks, wanted)) for kind in kinds]
 
     def _few(self, queries: Sequence[sa.Select[Any]]) -> sa.ColumnElement[bool] | None:
-        """Return a condition that lists the numbers that the queries find, or None if there are too many."""
-        numbers = [number for query in queries for number in self.execute(query.limit(LISTED_MAX + 1)).scalars()]
-        if len(numbers) > LISTED_MAX:
+        """Return a condition for the numbers that the queries find, or None if there are too many."""
+        counts = (sa.select(sa.func.count()).select_from(query.limit(LISTED_MAX + 1).subquery()) for query in queries)
+        if sum(self.execute(count).scalar_one() for count in counts) > LISTED_MAX:
             return None
-        return self.tables.tasks.c.number.in_(numbers) if numbers else sa.false()
+        # Repeat the queries in the statement itself. In a caller's transaction, tasks can change between statements.
+        numbers = sa.union_all(*(query.correlate(None) for query in queries))
+        return is_any(self.tables.tasks.c.number, numbers.scalar_subquery()) if queries else sa.false()
 
     def _outliers(self, wanted: TaskFilter, bottom: int, top: int) -> sa.ColumnElement[bool]:
         """Return a condition on the task number that covers the matches that indexes find in a range."""
