@@ -346,7 +346,7 @@ def test_9_17_the_drivers_autocommit_is_never_noticed(database_url):
 
 @only_postgresql
 @pytest.mark.parametrize("event", ["connect", "checkout"])
-def test_9_17_a_listener_may_run_sql_before_the_library_begins(database_url, event):
+def test_9_17_a_listener_may_run_set_before_the_library_begins(database_url, event):
     engine = open_engine(database_url)
     with Queue(engine, principal="me") as queue:
         sa.event.listen(engine, event, lambda driver, *_: driver.execute("SET TIME ZONE 'UTC'").close())
@@ -388,3 +388,18 @@ def test_9_17_an_interruption_of_a_waiting_send_is_raised_as_it_is(database_url,
         finally:
             timer.join()
             signal.signal(signal.SIGUSR1, before)
+
+
+@only_postgresql
+def test_9_17_the_sql_of_a_statement_listener_runs_inside_the_transaction(database_url):
+    run_script(database_url, "ALTER TABLE inbox ADD who text DEFAULT current_setting('app.who', true);")
+    with Queue.open(database_url, principal="me") as queue:
+
+        @sa.event.listens_for(queue.engine, "before_cursor_execute")
+        def name_user(_connection, cursor, *_):
+            cursor.execute("SET LOCAL app.who = 'ann'")
+
+        for _ in range(3):
+            queue.send("default", {})
+        with queue.engine.connect() as connection:
+            assert connection.exec_driver_sql("SELECT who FROM inbox").scalars().all() == ["ann"] * 3
