@@ -102,6 +102,7 @@ def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, word
     assert words in (task.reason or task.last_error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "words"),
     [

@@ -139,6 +139,7 @@ def test_11_18_a_checkpoint_does_not_open_the_conversation_of_another_chain(queu
     assert "secret" not in prompt
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_the_worker_decides_whom_an_agent_may_reach(queue, turn):
     for step in ({"calls": [["publish", {}]]}, QUESTION | {"person": "intern"}):

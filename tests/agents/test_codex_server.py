@@ -91,6 +91,7 @@ def test_15_12_only_a_completed_turn_is_a_result(queue, ending, state, words):
     assert words in (task.reason or task.last_error)
 
 
+@pytest.mark.slow
 def test_15_13_a_limit_pauses_until_its_reset_and_keeps_a_single_attempt(queue):
     resets_at = int(time.time()) // 60 * 60 + 9_030
     limits = {"rateLimits": {"primary": {"usedPercent": 100, "resetsAt": resets_at}}}

@@ -357,6 +357,7 @@ def test_15_20_the_agent_gets_a_turn_if_its_dependencies_were_lost(shop):
     assert "all ignored files have been deleted" in shop.read("prompt")
 
 
+@pytest.mark.slow
 def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):
     result = shop.task("", check="true").result
     assert result["changed_files"] == []
@@ -833,6 +834,7 @@ def test_a_missing_settings_file_costs_no_attempt(shop):
     assert (task.state, task.attempts) == ("pending", 0)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_an_agent_has_its_own_pwd_and_no_background_tasks_and_is_told_not_to_stash(shop):
     shop.task('cat /proc/$$/environ > "$HOME/environment"')
@@ -841,6 +843,7 @@ def test_an_agent_has_its_own_pwd_and_no_background_tasks_and_is_told_not_to_sta
     assert "git stash" in shop.read("prompt")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_old_runs_are_deleted_without_holding_up_a_task(shop, monkeypatch):
     old = runs_folder() / "old"

@@ -129,6 +129,7 @@ def test_5_5_sigterm_to_a_worker_and_its_programs(command, tmp_path):
         assert [(task.state, task.attempts) for task in map(queue.task, sent)] == [("pending", 0), ("failed", 1)]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_timeout_ends_a_program_in_a_slot(queue):
     """Its thread ends too, so the worker is not stuck."""
@@ -153,6 +154,7 @@ def test_5_5_a_limit_spares_only_a_task_that_has_not_begun(queue, script, before
     assert work(queue, AgentHandler(queue, "claude"), max_attempts=1).state == state
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_what_claude_says_beside_its_answer(queue, script):
     """Denied tools are in the result. Without our tools, an agent that needs them has not done its task."""

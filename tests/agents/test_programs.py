@@ -202,6 +202,7 @@ def test_a_program_without_a_worker_ends(command, program, tmp_path):
     wait_for(lambda: not living(f"mark={tmp_path}"))
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_program_that_cannot_be_started(command, program):
     """The worker says why, and claims nothing."""

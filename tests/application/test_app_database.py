@@ -175,6 +175,7 @@ def test_4_31_a_handler_sends_to_the_database_of_its_worker(queue, way, new_migr
         assert [[task.sender for task in sent(each, "later")] for each in (queue, other)] == [["worker"] * 2, ["other"]]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_31_with_a_token(api, remote, queue, token, monkeypatch):  # noqa: F811
     monkeypatch.setenv("RECOVERY_TOKEN", token)
@@ -242,6 +243,7 @@ def test_9_16_redirect_covers_every_send_and_can_empty_the_tables(real_app, own_
             assert orders(queue) == orders(real_app.get_queue()) == expected
 
 
+@pytest.mark.slow
 def test_9_16_redirect_async_covers_every_send(real_app):
     async def main():
         engine = create_async_engine("sqlite+aiosqlite://")

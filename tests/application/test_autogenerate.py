@@ -238,6 +238,7 @@ def test_9_13_mistakes(empty_url, tmp_path):
         application.upgrade()
 
 
+@pytest.mark.slow
 def test_9_13_one_line_in_the_log(empty_url, tmp_path, caplog):
     """The revisions of recovery do not look like the application's own history."""
     engine = sa.create_engine(empty_url.replace("postgresql:", "postgresql+psycopg2:"))

@@ -226,6 +226,7 @@ def test_9_22_a_listener_may_need_a_request(url, make_app, queue, caplog, driver
     assert caplog.text.count("raised LookupError, so the queue has connected without it") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("demanded", ["by the engine", "earlier", "before the error"])
 def test_9_22_a_listener_that_raises_never_lowers_a_demand_for_tls(url, make_app, demanded):
     calls = []

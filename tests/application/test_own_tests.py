@@ -152,6 +152,7 @@ def test_9_16_a_commit_before_the_first_send(database_url, backend, driver, begi
     engine.dispose()
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_16_on_an_engine_with_a_schema(empty_url):
     """Each call is committed, in the queue's schema."""

@@ -97,6 +97,7 @@ def test_9_4_a_repository_has_a_savepoint_where_a_queue_has_a_transaction(own_qu
     assert [task.message_id for task in own_queue.tasks()] == ["a"]
 
 
+@pytest.mark.slow
 def test_the_repositories_cancel_a_request_and_tell_its_history_as_a_queue_does(open_queue, engine):
     """The request has a key, an open call and an open question, and is retried."""
     queue = open_queue(principal="agent-a")
@@ -263,6 +264,7 @@ def test_9_21_tables_of_an_unusable_revision_are_refused(plain_engine, change):
     assert "recovery_version" not in str(statements)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_21_the_revision_of_each_tenant_is_checked(database_url, plain_engine):
     recovery.migrate(database_url, schema="behind")

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 import recovery
 from tests.plugins.commands import on_sqlite
 
@@ -22,6 +24,7 @@ def test_the_help_has_groups_and_fits_80_columns(command):
     assert [line for line in lines if len(line) > 80 or not re.search(r"\w\.$", line)] == []
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_help_and_errors_read_the_same_with_an_old_typer(command):
     """tests/proof/test_versions.py runs this with such releases."""

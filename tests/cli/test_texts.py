@@ -114,6 +114,7 @@ def test_any_text_is_unchanged_in_json_and_harmless_elsewhere(command, count):
     check()
 
 
+@pytest.mark.slow
 def test_8_5_an_id_never_names_another_task(command):
     plain, prefixed, other = command.send(line("42"), line("reply:42"), line("43"))
     command.send(line(other[:12]), line(other))
@@ -123,6 +124,7 @@ def test_8_5_an_id_never_names_another_task(command):
         assert json.loads(command.run("cancel", "--json", name).out)["task_id"] == task_id
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_suggestion_acts_on_the_same_database(command):
     url = f"sqlite:///{command.folder}/my shop.db"

@@ -48,6 +48,7 @@ def calls():
                     yield [first, *rest, *kept, "--", value]
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("share", [0.01, pytest.param(1, marks=pytest.mark.release(part="soaks"))])
 def test_a_wrong_argument_gets_a_sentence(command, share):

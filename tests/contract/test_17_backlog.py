@@ -140,6 +140,7 @@ def test_17_9_a_small_queue_accepts_tasks_as_soon_as_it_has_room(shop, seconds):
     assert not shop.send("mail", {}).duplicate
 
 
+@pytest.mark.slow
 def test_17_9_a_large_queue_near_its_limit_is_seldom_counted(shop, seconds):
     fill(shop, 2_000)
     shop.claim_batch("w", 10, ["mail"])
@@ -178,6 +179,7 @@ def test_17_9_another_process_notices_a_limit_within_a_second(shop, open_queue, 
         shop.send("mail", {})
 
 
+@pytest.mark.slow
 def test_17_9_concurrent_senders_stop_near_the_limit(shop, open_queue):
     def send_until_full(queue):
         task_ids = []
@@ -211,6 +213,7 @@ def test_17_9_a_role_that_cannot_read_the_limits_goes_on_sending(shop, plain_eng
     assert caplog.text.count("GRANT SELECT ON task_backlog_limits") == 1
 
 
+@pytest.mark.slow
 def test_17_9_the_command_sets_and_shows_the_limit(database_url, tmp_path):
     def run(*arguments, code=0):
         ran = CliRunner(env={"RECOVERY_URL": database_url}).invoke(command_line, arguments)

@@ -74,6 +74,7 @@ def test_1_4_a_receiver_is_called_outside_any_transaction(queue, open_queue, cla
     assert queue.dispatch_once(Inner()).state == "sent"
 
 
+@pytest.mark.slow
 def test_1_4_threads_that_share_a_commit(queue):
     """Many threads send and finish at once: each gets the answer to its own call, whatever happens to the others."""
     queue.receive_all([envelope(f"taken-{number}") for number in range(0, 200, 10)], AUTH)

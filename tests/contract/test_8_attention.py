@@ -79,6 +79,7 @@ def test_8_14_every_view_has_the_same_answer(queue, clock, run, database_url):
     assert "ENDED" not in run("recovery status --no-totals").partition("LAST MINUTE")[0]
 
 
+@pytest.mark.slow
 def test_8_14_older_bad_ends_are_one_line_until_they_are_settled(queue, clock, run):
     expired, failed = send(queue, "late", 3, deadline=1), send(queue, "bad", 1)
     queue.fail(queue.claim("w", ["bad"]), "broke", retryable=False)
@@ -103,6 +104,7 @@ def test_8_14_more_than_a_page(queue):
     assert counted(queue) == {"expired": 20, "no_worker": 1_000}
 
 
+@pytest.mark.slow
 def test_8_14_why_tasks_wait(queue, clock):
     """`explain` gives the same reason. A worker that has died is missed after half a minute."""
     (task_id,) = send(queue, "code", 1)

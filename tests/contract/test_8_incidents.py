@@ -240,6 +240,7 @@ def test_8_14_the_suggested_worker_fits_the_waiting_tasks(queue, function, optio
     assert option in concern.command
 
 
+@pytest.mark.slow
 def test_8_14_a_queue_that_keeps_falling_behind(queue, clock):
     for _ in range(10):
         send(queue, 10)
@@ -254,6 +255,7 @@ def test_8_14_a_queue_that_keeps_falling_behind(queue, clock):
     assert not concerns(queue)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("expires_in", "expiring"), [(3_600, None), (600, 60)])
 def test_8_14_a_burst_needs_attention_only_if_it_does_not_drain_in_time(queue, clock, expires_in, expiring):
     send(queue, 100, expires_in=expires_in)
@@ -263,6 +265,7 @@ def test_8_14_a_burst_needs_attention_only_if_it_does_not_drain_in_time(queue, c
     assert counts == ({"will_expire": pytest.approx(expiring, abs=6)} if expiring else {})
 
 
+@pytest.mark.slow
 def test_8_14_a_limit_that_is_too_low_for_the_deadlines(queue, clock):
     queue.limit("default", rate="1/minute")
     send(queue, 100, expires_in=600)
@@ -272,6 +275,7 @@ def test_8_14_a_limit_that_is_too_low_for_the_deadlines(queue, clock):
     assert concern.sentence.endswith("The queue is limited to 1/minute")
 
 
+@pytest.mark.slow
 def test_8_14_a_task_that_runs_far_longer_than_usual(queue, clock, run):
     send(queue, 6)
     finish(queue, clock, 5, 2)
@@ -297,6 +301,7 @@ def test_8_14_a_task_that_runs_far_longer_than_usual(queue, clock, run):
     assert "scheduler" not in run("recovery list") + run(f"recovery show {hanging.task_id}")
 
 
+@pytest.mark.slow
 def test_8_14_events_and_their_waits_are_no_tasks_for_people(queue, run):
     def order(_payload, task):
         for _ in range(2):
@@ -330,6 +335,7 @@ def test_8_19_a_sample_is_fair_to_each_of_three_tasks_of_an_order(queue, monkeyp
     assert counts == pytest.approx(dict.fromkeys(names, 100), abs=15)
 
 
+@pytest.mark.slow
 def test_8_18_duplicates_do_not_change_the_counts(queue, monkeypatch):
     monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 120)
     feed = [Message("feed", {}, message_id=f"item {number}") for number in range(100)]
@@ -343,6 +349,7 @@ def test_8_18_duplicates_do_not_change_the_counts(queue, monkeypatch):
     assert mail_flow.arrived == pytest.approx(20, abs=8)
 
 
+@pytest.mark.slow
 def test_8_19_retry_and_failed_are_grouped_by_their_line_and_long_errors_keep_theirs(database_url, run, monkeypatch):
     app = App()
 
@@ -370,6 +377,7 @@ def test_8_19_retry_and_failed_are_grouped_by_their_line_and_long_errors_keep_th
             assert run(group.retry_command).count("retried ") == group.count
 
 
+@pytest.mark.slow
 def test_8_19_a_step_does_not_inherit_the_cause_of_an_earlier_retry(queue, clock):
     def fulfil(_payload, claim, task):
         if claim.fence == first_fence:
@@ -391,6 +399,7 @@ def test_8_19_a_step_does_not_inherit_the_cause_of_an_earlier_retry(queue, clock
     assert group.cause.startswith("Permanent at")
 
 
+@pytest.mark.slow
 def test_8_19_each_constraint_and_each_wrapped_error_has_its_own_group(queue):
     def store(payload):
         with queue.engine.begin() as connection:
@@ -426,6 +435,7 @@ def test_8_14_a_slow_queue_beside_a_busy_one(queue, clock, monkeypatch, backlog,
                 assert start_rate == pytest.approx(4, abs=1)
 
 
+@pytest.mark.slow
 def test_8_19_tasks_that_fail_together_and_their_workflows_keep_their_causes(database_url):
     app = App()
 
@@ -450,6 +460,7 @@ def test_8_19_tasks_that_fail_together_and_their_workflows_keep_their_causes(dat
         assert sorted(group.count for group in concerns(queue)["failed"].groups) == [3, 3, 9, 9]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_count", [1_000, 80, 6])
 def test_8_14_keys_share_the_slots_when_a_batch_expires(queue, clock, key_count):
     queue.send_all([Message("default", {}, key=f"k{order % key_count}", expires_in=1_800) for order in range(240)])
@@ -484,6 +495,7 @@ def test_8_14_a_pause_counts_the_tasks_behind_its_keys_and_blames_no_key(queue, 
     assert concern.sentence.startswith("3 of invoice() held by a pause, and 117 more wait for their keys")
 
 
+@pytest.mark.slow
 def test_8_14_several_keys_that_wait_for_their_retries_are_reported(queue, clock):
     for _ in range(20):
         for tenant in "abc":
@@ -573,6 +585,7 @@ def test_8_14_tasks_that_sleep_between_two_runs_do_not_hide_a_backlog(queue, clo
     assert "falling_behind" in concerns(queue)
 
 
+@pytest.mark.slow
 def test_8_14_a_large_key_that_drains_does_not_hide_one_that_grows(queue, clock):
     send(queue, 400, key="import")
     for _ in range(40):
@@ -644,6 +657,7 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
 SIGN_UP = {"recovery:function": "sign_up", "password": "hunter2", "more": [{"apiKey": 47110815, "max_tokens": 99}]}
 
 
+@pytest.mark.slow
 def test_8_21_secrets_are_masked_for_people(database_url, run):
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
         payloads = (SIGN_UP, {"login": {"user": "ann", "AUTH_TOKEN": "hunter2"}})
@@ -698,6 +712,7 @@ def test_8_21_the_values_of_steps_are_masked(database_url, run):
     assert "hunter2" not in shown
 
 
+@pytest.mark.slow
 def test_8_2_tasks_are_found_by_an_argument_but_not_by_a_secret(database_url, run, monkeypatch):
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
         payloads = (SIGN_UP, {"order": 77}, {"order": 777}, {"cart": {"items": ["77", 'a "b"', "x=1"]}})
@@ -936,6 +951,7 @@ def test_a_bulk_cancellation_finds_a_task_that_changes_its_state_meanwhile(queue
     assert (claims, queue.count_tasks(state="cancelled")) == ([], 1)
 
 
+@pytest.mark.slow
 def test_a_bulk_cancellation_does_not_wake_a_workflow_by_cancelling_its_wait(queue, run):
     queue.send("default", {}, message_id="order")
     run_claimable(queue, lambda _, task: task.wait_for("paid", sender="shop"))

@@ -132,6 +132,7 @@ def test_8_22_a_workflow_goes_from_its_leaves_and_a_question_with_its_caller(
         assert "done" in str(queue.explain(task_id))
 
 
+@pytest.mark.slow
 def test_8_22_the_ids_of_schedules_commands_and_clients_count_as_generated(
     queue, clock, stored_after, database_url, monkeypatch
 ):
@@ -228,6 +229,7 @@ def test_8_22_large_requests_are_deleted_over_several_pages(queue, stored_after)
     assert stored_after(100) == set()
 
 
+@pytest.mark.slow
 def test_8_22_deleted_successes_and_long_runs_still_count(queue, clock, stored_after):
     queue.send_all([Message("default", {}, **SHORT)] * 32)
     slow, retried, *quick = queue.claim_batch("w", 32)
@@ -262,6 +264,7 @@ def test_8_22_a_list_goes_on_after_a_task_that_was_deleted(queue, clock, stored_
     assert [task.task_id for task in queue.tasks(after=last, newest=newest)] == [task_ids[0 if newest else 2]]
 
 
+@pytest.mark.slow
 def test_8_22_repeated_deletions_leave_no_growing_record(queue, stored_after):
     """Each send reads the journal's entries about the whole database, so their number must stay constant."""
     counts = set()
@@ -331,6 +334,7 @@ def test_8_22_one_batch_on_a_level_load_is_no_growth(queue, clock, second):
         assert not queue.overview().attention
 
 
+@pytest.mark.slow
 def test_8_22_keep_on_other_tasks_does_not_hide_the_backlog_of_a_key(queue, clock):
     queue.send_all([Message("default", {}, key="acme", expires_in=3_600) for _ in range(200)])
     for _ in range(8):

@@ -257,6 +257,7 @@ def test_9_5_a_forked_child_uses_the_queue(queue):
     assert queue.counts().received == 11
 
 
+@pytest.mark.slow
 def test_9_10_without_a_url(tmp_path, monkeypatch):
     """Without a URL, RECOVERY_URL counts, else the same file for every program of this user."""
     monkeypatch.setenv("HOME", str(tmp_path))

@@ -47,6 +47,7 @@ def claim_after(queue, change):
     pytest.fail("The worker was not woken.")
 
 
+@pytest.mark.slow
 def test_9_12_every_way_to_become_claimable_wakes_a_worker(queue, engine):
     """Sent, released, after a backoff, retried, after a delay, unpaused, and sent in the caller's transaction."""
 
@@ -149,6 +150,7 @@ def test_9_12_one_connection_listens_and_may_be_cut(queue, open_queue, database_
         wait_for(lambda: not listeners())
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_12_notices_are_few(queue, engine, database_url, monkeypatch):
     """One for a transaction, none for a claim, and none in a burst, during which workers are still woken."""

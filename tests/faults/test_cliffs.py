@@ -142,6 +142,7 @@ def test_3_3_dead_rows_are_read_once_a_second(busy, engine, database_url):
     assert len(found) == 1
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_3_3_queues_with_a_backlog_are_claimed_without_a_lookup(busy, engine):
     """The lookup would read the dead rows of a priority that has drained."""
@@ -329,6 +330,7 @@ def test_8_7_purge_has_no_statement_for_each_task(queue, engine, clock):
     assert len(sent) < 25
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("late_seconds", "is_gentle"), [(10, True), (600, False)])
 def test_8_7_purge_rests_only_when_it_has_caught_up(engine, database_url, monkeypatch, late_seconds, is_gentle):
     queue, rests = Queue(engine, principal="me"), []

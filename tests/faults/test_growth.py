@@ -385,6 +385,7 @@ def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypa
         measure.check(costs[0], *crowds)
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("priority", [0, 5])
 def test_9_20_a_queue_that_others_have_emptied_is_not_read_at_each_claim(database_url, seconds, plain_engine, priority):
@@ -401,6 +402,7 @@ def test_9_20_a_queue_that_others_have_emptied_is_not_read_at_each_claim(databas
     assert measure.costs["from the bookmark"] < measure.costs["from the start"] * 0.6
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_20_a_debounced_burst_does_not_read_what_it_has_replaced(database_url, clock, plain_engine):
     """Behind a running task, and in one transaction, so that PostgreSQL keeps the index entries of all of them."""

@@ -94,6 +94,7 @@ def test_everything_fails_for_an_hour(defaults, clock, caplog):
     assert "5 tasks have failed in a row, the last one with PermissionError at test_outages.py" in caplog.text
 
 
+@pytest.mark.slow
 def test_clean_restarts_during_a_long_task(queue):
     """They cost no attempt: the task is done by the fourth worker."""
     queue.receive(envelope(), AUTH)

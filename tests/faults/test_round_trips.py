@@ -90,6 +90,7 @@ def usual_calls(queue):
     yield "last exchange"
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
     """BEGIN with the statement, and COMMIT, as a proxy counts them."""

@@ -39,6 +39,7 @@ def settings_at_commits(queue):
     return seen
 
 
+@pytest.mark.slow
 def test_9_3_each_write_has_the_settings_of_the_library(queue, seen):
     """Before and after the connection has served a caller, whose transaction has the defaults."""
     for _ in range(2):
@@ -84,6 +85,7 @@ def test_a_connection_that_died_in_the_pool_is_replaced(queue, database_url, cap
     assert (queue.claim("w").attempt, caplog.records) == (1, [])
 
 
+@pytest.mark.slow
 def test_an_error_of_the_first_statement_leaves_the_connection_usable(queue, engine, caplog):
     queue.send("default", {})
     claim = queue.claim("w")

@@ -267,6 +267,7 @@ def test_16_4_nothing_below_has_a_budget_of_its_own(either):
     assert task.state == "failed" and "only its first message" in task.reason
 
 
+@pytest.mark.slow
 def test_16_4_webhooks_and_schedules_give_each_request_a_budget(shop, api, command, clock):
     options = ("--kind", "github", "--to", "code", "--budget-usd", "5", "--expires-in", "30d", "--json")
     secret = json.loads(command.run("webhook", "create", "issues", *options).out)["secret"]

@@ -25,6 +25,7 @@ def decline(payload):
     raise Permanent("card declined")
 
 
+@pytest.mark.slow
 def test_3_5_the_idempotency_key_of_a_call_survives_retries(remote):
     claims = []
     app = app_of(
@@ -109,6 +110,7 @@ def test_the_method_name_tasks_leads_to_list(command):
     assert "Did you mean 'list'?" in command.run("tasks").err
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_lists_and_logs_tell_parts_and_retries_apart(firm, command):
     request = started(firm, pay_both, message_id="v2")

@@ -145,6 +145,7 @@ def test_who_gets_the_reply_does_not_see_the_payload(command, tokens):
     assert "s3cr3t" not in text
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_worker_sees_the_result_from_which_it_goes_on(command, tokens):
     """That of the task from which its own was sent, without the payload, and only while it has claimed that last."""

@@ -91,6 +91,7 @@ def test_6_13_a_worker_with_a_token_takes_named_and_kept_steps(firm, client):
     assert "have changed since" in firm.explain(task.task_id).steps[0].remarks[0]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_6_15_a_sender_cannot_overrule_a_cancel_or_resolve(api, firm, client):
     """On the page, such a task does not keep the others from their retry."""
@@ -132,6 +133,7 @@ def test_5_10_resolve_through_the_api(api, firm, client, unchanged):
     assert "closed by 'boss'" in str(boss.explain(second))
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_5_10_resolve_with_the_command(firm, command, clock):
     bank = Bank("ann", "eve")
@@ -180,6 +182,7 @@ def test_5_10_a_bulk_retry_leaves_closed_tasks_alone(firm, command):
     assert (ran.code, retry.message_id, round(retry.deadline - retry.received_at)) == (0, "b", 30 * 86_400)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_5_10_resolve_on_the_page(api, firm):
     request, page = failed_payroll(firm, Bank("ann")), Visitor(api, "boss", operates=True)

@@ -121,6 +121,7 @@ def test_all_of_a_filter_but_none_that_came_later(api, firm, clock, monkeypatch,
     assert visitor.post(path).status == 422  # No filter.
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_the_rate_of_a_token_holds_for_every_form(api, firm, clock, unchanged):
     acks = firm.send_all([Message("code", {}, deadline=1)] * 3)

@@ -133,6 +133,7 @@ def test_6_14_who_may_answer(client, queue):
         boss.answer(question, "yes")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_person_finds_and_answers_a_question_by_commands(firm, command):
     forged = "Publish?\x1b[2J\n" + "x" * 76 + "abc  'admin' asks 'boss'\r"
@@ -172,6 +173,7 @@ def test_8_4_the_history_has_each_wait(open_queue, clock):
     assert [change.at for change in queue.explain(woken).timeline if change.from_state == "suspended"] == [1010, 1021]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_bulk_commands_leave_calls_to_their_callers(firm, command):
     example = Firm()
@@ -202,6 +204,7 @@ def test_chain_and_from_start_reach_the_service(client, api, token, command):
     assert worker.explain(ack["task_id"]).steps == ()
 
 
+@pytest.mark.slow
 def test_doctor_finds_what_the_sweep_will_mend(firm, engine):
     firm.send("request", {})
     with engine.begin() as connection:

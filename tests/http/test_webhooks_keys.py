@@ -97,6 +97,7 @@ def test_14_19_a_locked_key_holds_up_only_its_own_deliveries(api, queue, open_qu
     assert {answer.result()[0] for answer in held_up} == {202}
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_12_7_a_locked_key_holds_up_only_its_own_sends_through_the_api(api, queue, open_queue):
     token = queue.create_token("shop", sends_to=["review"])

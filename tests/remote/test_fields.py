@@ -4,6 +4,8 @@ import dis
 import inspect
 from dataclasses import fields, replace
 
+import pytest
+
 from recovery import AuthContext, Envelope, Message, Queue, Settings
 from recovery.model.filters import CRITERIA
 from recovery.model.options import OPTIONS, STORED_OPTIONS
@@ -51,6 +53,7 @@ def test_every_way_in_has_the_same_options_and_filters():
     assert names(Queue.tasks) == {*CRITERIA, "newest", "limit", "after"}
 
 
+@pytest.mark.slow
 def test_6_10_every_option_arrives(remote, open_queue):
     """By `send` and by `then`, and a retry keeps it. The same message sent to the database is a duplicate."""
     queue = open_queue(principal="shop", allowed_sources={"shop"})

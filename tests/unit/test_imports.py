@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.plugins.databases import only_sqlite
 
 STATUS = """
@@ -14,6 +16,7 @@ print(*sys.modules, sep=",")
 """
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_an_import_and_status_leave_out_what_they_do_not_need(database_url):
     lines = subprocess.check_output([sys.executable, "-c", STATUS, database_url], text=True).splitlines()

@@ -4,6 +4,8 @@ import ast
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 import recovery
 
 PACKAGE = Path(recovery.__file__).parent
@@ -14,6 +16,7 @@ def repeated(names):
     return {name for name, count in Counter(names).items() if count > 1}
 
 
+@pytest.mark.slow
 def test_classes_have_distinct_names():
     files = [file for file in PACKAGE.rglob("*.py") if file.parent.name != "compat"]
     nodes = [node for file in files for node in ast.parse(file.read_text()).body]

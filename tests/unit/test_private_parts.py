@@ -34,6 +34,7 @@ def private_names(file):
             yield from re.findall(r"^_[a-z]\w*$", node.value)
 
 
+@pytest.mark.slow
 def test_every_private_name_is_listed():
     names = {name for file in (ROOT / "recovery/storage").rglob("*.py") for name in private_names(file)} - OWN
     code = "".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))

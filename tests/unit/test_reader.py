@@ -52,6 +52,7 @@ def test_every_form_gives_the_same_messages(payloads, encoding, newline, size, e
         assert read(text.replace("\n", newline).encode(encoding), size) == (json.dumps(payloads), None)
 
 
+@pytest.mark.slow
 @seeded
 @given(ENCODINGS, st.integers(0, 250), st.integers(0, 250), st.binary(max_size=8), st.integers(1, 9))
 def test_any_bytes_give_messages_or_a_refusal_however_they_arrive(encoding, at, length, damage, size):

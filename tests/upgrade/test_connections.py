@@ -188,6 +188,7 @@ def test_9_1_a_role_that_may_not_create_schemas(empty_url):
         samples.run_script(empty_url, f"DROP OWNED BY {role} CASCADE; DROP ROLE {role}")
 
 
+@pytest.mark.slow
 def test_an_engine_with_a_begin_listener_waits_for_another_writer(tmp_path):
     engine = sa.create_engine(f"sqlite:///{tmp_path}/queue.db", poolclass=sa.NullPool)
     sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))

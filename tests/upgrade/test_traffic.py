@@ -72,6 +72,7 @@ def test_9_1_an_upgrade_in_the_middle_of_a_transaction(empty_url, pool, statemen
     assert migrate(empty_url, report=pytest.fail) == VERSION
 
 
+@pytest.mark.slow
 def test_9_1_a_sender_that_waits_for_the_upgrades_own_transaction(empty_url, pool):
     """The application's revision has locked a table first. One of the two must give up: the upgrade does."""
     create(empty_url, "0001")
@@ -87,6 +88,7 @@ def test_9_1_a_sender_that_waits_for_the_upgrades_own_transaction(empty_url, poo
         order.result(PATIENCE_SECONDS)
 
 
+@pytest.mark.slow
 def test_9_1_tables_that_no_revision_changes_stay_free(empty_url):
     create(empty_url, "0010")
     with psycopg.connect(empty_url) as receiver:

@@ -35,6 +35,7 @@ def app():
     return App()
 
 
+@pytest.mark.slow
 def test_4_18_payloads_are_validated(app):
     """A wrong one fails at once with the field's name, and without its value."""
 

@@ -152,6 +152,7 @@ def test_4_35_calls_carry_the_present_value_and_a_record_factory_may_set_its_nam
     assert {record.request_id for record in caplog.records} == {"r-7", "r-8"}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("in_request")
 def test_4_35_values_pass_through_the_service(database_url, monkeypatch):
     app = App(carry=[request_id])

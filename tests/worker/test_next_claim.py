@@ -73,6 +73,7 @@ def test_4_26_a_session_whose_commits_are_not_durable_claims_nothing(shop, backe
     assert work(shop) == (["done"] * COUNT, [])
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_17_nothing_is_prepared_on_a_connection_with_client_cursors(shop):
     shop.engine.dispose()
@@ -104,6 +105,7 @@ def test_4_26_the_next_task_runs_once_after_an_error_at_the_commit(shop, event):
     assert WARM + 1 in claimed
 
 
+@pytest.mark.slow
 def test_4_26_a_cancelled_task_claims_nothing(shop):
     states, _ = work(shop, lambda _: shop.queue.cancel(shop.queue.tasks(state="running")[0].task_id))
     assert states == ["done"] * WARM + ["lost"] + ["done"] * (COUNT - WARM - 1)

@@ -42,6 +42,7 @@ def outage(shop, clock, failed_at):  # noqa: F811
     return shop
 
 
+@pytest.mark.slow
 def test_8_19_putting_a_retry_off_does_not_date_a_failure(outage, clock, failed_at):
     clock.advance(30)
     outage.unpause("default")
@@ -49,6 +50,7 @@ def test_8_19_putting_a_retry_off_does_not_date_a_failure(outage, clock, failed_
     assert (group.count, group.first_at, group.last_at) == (10, 1000, failed_at[-1])
 
 
+@pytest.mark.slow
 def test_8_18_failed_attempts_are_counted_before_any_task_has_failed(outage, clock, failed_at):
     (stats,) = outage.workload().functions
     assert (stats.done, stats.failed, stats.failed_attempts) == (0, 0, 12)
@@ -56,6 +58,7 @@ def test_8_18_failed_attempts_are_counted_before_any_task_has_failed(outage, clo
     assert outage.workload().functions[0].failed_attempts == 2
 
 
+@pytest.mark.slow
 def test_8_18_a_batch_does_not_hide_the_failed_attempts_of_a_small_function(outage, monkeypatch):
     monkeypatch.setattr(workload_statistics, "EXACT_TASKS", 20)
     outage.send_all([Message("mail", {}) for _ in range(100)])
@@ -72,6 +75,7 @@ def test_8_18_the_last_attempt_counts_too_and_an_expiry_does_not(shop, clock):  
     assert (stats.failed, stats.failed_attempts) == (2, 3)
 
 
+@pytest.mark.slow
 def test_8_18_the_page_shows_failed_attempts_and_the_end_of_a_long_error(outage, api):  # noqa: F811
     page = Visitor(api, "ann", operates=True).get("/").html
     assert re.search(r"Failed attempts</dt><dd>12<", page)
@@ -80,6 +84,7 @@ def test_8_18_the_page_shows_failed_attempts_and_the_end_of_a_long_error(outage,
     assert re.search(r"ConnectionError: HTTPConnectionPool[^<]*…[^<]*Connection refused \(at test_pauses.py:", page)
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_a_retry_that_is_put_off_is_not_logged(caplog, request, backend):
     caplog.set_level(logging.INFO, "recovery.tasks")
@@ -100,6 +105,7 @@ def test_4_17_a_retry_that_is_put_off_is_not_printed(command):
     assert len(command.end(worker).out.splitlines()) == 8
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_8_20_the_page_opens_a_traceback_at_the_users_own_frame(shop, api):  # noqa: F811
     app = App()

@@ -61,6 +61,7 @@ def ending(process):
     return process.returncode, output
 
 
+@pytest.mark.slow
 def test_4_37_workers_run_in_processes_of_their_own_and_the_command_goes_on(manage, database_url):
     process = manage(
         "Session.remove()",

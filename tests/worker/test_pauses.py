@@ -206,6 +206,7 @@ def test_4_17_a_retry_with_another_error_does_not_wait_behind_bad_records(shop, 
     assert shop.task(healthy).state == "done"
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_after_unpause_all_retries_run_even_if_they_fail(shop, start):
     billing = Billing(shop)
@@ -257,6 +258,7 @@ def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, mo
     assert not shop.has_open()
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_4_17_an_outage_may_change_its_error(shop, start, monkeypatch):
     monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # Some are due after the trial.
@@ -420,6 +422,7 @@ def sending_reports(shop, count, max_attempts, is_ready):
     return app
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 3])
 @pytest.mark.parametrize(("max_attempts", "seconds"), [(4, 6), (3, 70)])
 def test_4_17_a_named_time_wins_over_a_pause(shop, start, workers, max_attempts, seconds):
@@ -433,6 +436,7 @@ def test_4_17_a_named_time_wins_over_a_pause(shop, start, workers, max_attempts,
     assert shop.counts().ended["done"] == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_attempts", [3, 5])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypatch, restarts, max_attempts):
@@ -447,6 +451,7 @@ def test_4_17_an_outage_fails_no_task_that_names_its_times(shop, clock, monkeypa
     assert set(hook_calls) == {(Retry, False)}
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize(("count", "attempts"), [(1, [1, 2, 3]), (5, [1, 2, 2, 3])])
 def test_4_17_tasks_that_always_name_a_time_have_their_last_attempt_once(shop, start, count, attempts):
@@ -528,6 +533,7 @@ def test_13_12_a_pause_holds_back_the_tasks_that_others_send_to_a_function_with_
     assert [task.attempts for task in shop.tasks()] == [1] * 10
 
 
+@pytest.mark.slow
 def test_13_12_a_pause_does_not_hold_back_a_function_with_an_interval(shop, clock, start):
     ends_at = clock.now + 90
     succeeded_at = []

@@ -40,6 +40,7 @@ def test_4_26_changes_messages_result_and_reply_are_committed_together(shop, cap
     assert shop.run(reward.using(key="7").message(8)).state == "done"  # The key is free again.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "attempts"), [(KeyError(), 1), (Later(30), 0), (Retry(30), 1)], ids=["error", "Later", "Retry"]
 )
@@ -489,6 +490,7 @@ def test_4_26_a_session_that_two_tasks_would_share_is_refused(shop, caplog):
     )
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
 def test_4_26_a_dead_connection_in_the_pool_costs_no_attempt(shop, engine):
@@ -553,6 +555,7 @@ def test_4_28_the_async_session_of_a_hook_is_closed(shop):
     assert (sessions[0].in_transaction(), shop.points()) == (False, [])
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("slots", [1, 2])
 def test_4_26_a_timeout_cancels_the_sessions_statement(open_queue, database_url, clock, slots):

@@ -51,6 +51,7 @@ def test_pages(command):
     assert second.err == "5 tasks match.\n"
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_filters(command):
     """`list`, `retry` and `cancel` choose tasks in the same way."""

@@ -245,6 +245,7 @@ def test_7_8_each_gets_its_own_replies(queue, open_queue):
             queue.claim_reply("d", wrong)
 
 
+@pytest.mark.slow
 def test_7_10_three_days_of_failures(open_queue, clock):
     """Without `delivery_attempts`, a reply is dead when an attempt fails 3 days after the first began, not before."""
     queue = open_queue(delivery_attempts=None)
@@ -487,6 +488,7 @@ def test_7_5_wait_does_not_wait_for_a_passed_deadline(queue, clock, claimed, unc
     assert (task.state, task.reason, task.ended_at) == ("expired", "deadline reached", 2000.0)
 
 
+@pytest.mark.slow
 @also_async
 def test_7_5_wait_returns_soon(queue, open_queue, claimed):
     """Whoever waits has the task within a second of its end (and here, later on a busy machine)."""

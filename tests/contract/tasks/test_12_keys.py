@@ -248,6 +248,7 @@ def test_12_11_a_batch_is_a_burst(queue, clock):
     assert (claimable(queue), states(queue)) == (["c"], ["cancelled", "cancelled", "running"])
 
 
+@pytest.mark.slow
 def test_12_11_a_steady_stream_waits_for_ten_delays(queue, clock):
     ran = []
     for second in range(105):

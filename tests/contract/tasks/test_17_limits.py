@@ -258,6 +258,7 @@ def test_17_8_a_worker_of_an_earlier_release_needs_attention(queue, engine, cloc
     assert attention(queue) == {"limits_ignored": 1}
 
 
+@pytest.mark.slow
 def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, command, clock, monkeypatch):
     def opened(name, **rights):
         monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token(name, **rights))
@@ -286,6 +287,7 @@ def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, c
         assert worker.queues()[0].limit is None
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_17_1_the_command_sets_shows_and_removes_limits(command):
     assert (

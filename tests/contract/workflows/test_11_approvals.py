@@ -170,6 +170,7 @@ def test_11_31_a_yes_to_another_person_does_not_count(queue, publisher):
     assert [claim.approval.by for claim in publisher.claims] == ["chief"]
 
 
+@pytest.mark.slow
 @also_with_token
 def test_11_32_a_retry_and_a_continuation_ask_again(queue, publisher):
     first = sent(queue)

@@ -390,6 +390,7 @@ def test_11_6_a_once_that_waits_for_its_own_lock_fails_the_task(database_url, en
     assert "its own handler has a transaction open" in caplog.text
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_6_the_lock_of_another_is_waited_out(database_url, tmp_path, caplog):
     """Although the handler has a transaction, on another database."""
@@ -500,6 +501,7 @@ def without_the_question(pay):  # noqa: C901 - a list of small functions
     return [*plain, awaits_it, coroutine, behind_decorator(coroutine)]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_27_doctor_never_runs_the_code_after_the_last_step(queue):
     paid = []

@@ -114,6 +114,7 @@ def test_11_21_a_kept_sleep_never_ends_early_and_is_not_slept_twice(queue, clock
     assert run_to_end(queue, app, task.task_id).ended_at == task.ended_at
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_named", [False, True])
 def test_11_21_a_cleanup_is_in_a_warning_and_is_taken_anew_unless_it_has_a_name(queue, is_named):
     """Also below a call, and in `except*`. Only an unnamed one gets a new idempotency key."""

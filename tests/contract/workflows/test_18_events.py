@@ -176,6 +176,7 @@ def test_18_1_a_bad_name_is_refused(queue, shop, name, unchanged):
     assert "a step was refused: name must" in task.reason
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_18_5_a_test_can_supply_events(queue):
     app = app_of(request=waits)
