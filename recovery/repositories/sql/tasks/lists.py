@@ -137,7 +137,8 @@ class ListSql(Sql):
         self, wanted: TaskFilter, numbers: sa.ColumnElement[bool], newest: bool, limit: int, after: Task | None
     ) -> sa.Select[Any]:
         tasks = self.tables.tasks
-        conditions = [numbers, *_conditions(self.tables, wanted)]
+        has_message = by_number(self.tables.inbox.c.number, self.tables.inbox, tasks).is_not(None)
+        conditions = [numbers, *_conditions(self.tables, wanted), has_message]
         if after is not None:
             last = self._number_of(after, newest)
             conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
