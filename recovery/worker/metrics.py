@@ -223,10 +223,10 @@ class _Collector:
         overview = self._queue.overview()
         ended, delivery = database_runtime(self._queue).transactions.read(self._totals.read, by_index=True)
         # The sample can miss a quiet queue, whose series should not disappear.
-        known = [name for worker in self._queue.workers() for name in worker.queues]
-        known += [schedule.queue for schedule in self._queue.schedules()]
-        known += [webhook.to for webhook in self._queue.webhooks()]
-        queues = {name: QueueStatus(name, 0, 0, 0, 0, None, None) for name in (*ended, *known)}
+        configured_queues = [name for worker in self._queue.workers() for name in worker.queues]
+        configured_queues += [schedule.queue for schedule in self._queue.schedules()]
+        configured_queues += [webhook.to for webhook in self._queue.webhooks()]
+        queues = {name: QueueStatus(name, 0, 0, 0, 0, None, None) for name in (*ended, *configured_queues)}
         queues |= {status.queue: status for status in overview.queues}
         now = time.time()
         tasks = GaugeMetricFamily(
