@@ -55,6 +55,13 @@ def order(session):
     has_sent.set()
     time.sleep(600)  # Until it is killed.
 """
+OUTLASTS_THE_GRACE = """
+@app.task(max_attempts=1)
+def pay():
+    while not recovery.handlers.should_stop():
+        time.sleep(0.05)
+    time.sleep(4)
+"""
 PLAIN = {"recovery:function": "plain"}
 
 
@@ -113,13 +120,36 @@ def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
 
 
 @pytest.mark.slow
+def test_4_14_a_stuck_thread_does_not_cut_its_neighbours_short(command, queue):
+    (command.folder / "shop.py").write_text(SHOP + OUTLASTS_THE_GRACE)
+    pay = queue.send("default", {"recovery:function": "pay"}).task_id
+    hang = queue.send("mail", {"recovery:function": "hang"}, max_attempts=1).task_id
+    command.start("work", "--app", "shop:app", "--grace", 0.1)
+    assert queue.wait(pay, 30).state == "done"
+    assert queue.wait(hang, 30).reason == "timed out after 0.1 s"
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_14_a_stop_does_not_wait_longer_for_the_neighbours_of_a_stuck_thread(command, queue):
+    (command.folder / "shop.py").write_text(SHOP + OUTLASTS_THE_GRACE.replace("time.sleep(4)", "export()"))
+    queue.send("default", {"recovery:function": "pay"})
+    queue.send("mail", {"recovery:function": "hang"})
+    worker = command.start("work", "--app", "shop:app", "--grace", 0.1)
+    wait_for((command.folder / "began").exists)
+    worker.terminate()
+    command.end(worker)
+    assert (command.folder / "stopped").exists()  # The pool would otherwise have killed the process without its hooks.
+
+
+@pytest.mark.slow
 @only_postgresql
 def test_4_14_a_stuck_function_is_killed_although_a_result_waits_for_its_lock(command, queue):
     (command.folder / "shop.py").write_text(SHOP + HOLDS_A_KEY.format(url=command.url))
     mail = queue.send("mail", PLAIN, key="ann").task_id
     order = queue.send("default", {"recovery:function": "order"}, max_attempts=1).task_id
-    command.start("work", "--app", "shop:app", "--grace", 0)
-    assert queue.wait(order, 60).reason == "timed out after 2 s"
+    command.start("work", "--app", "shop:app", "--grace", 0.1)
+    assert queue.wait(order, 40).reason == "timed out after 2 s"
     assert queue.wait(mail, 60).state == "done"
 
 
