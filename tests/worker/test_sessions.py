@@ -370,6 +370,24 @@ def test_4_25_a_transaction_that_is_left_open_is_named(shop, caplog):
     assert "session=True" in caplog.text
 
 
+@plain
+def test_4_25_a_failed_task_rolls_back_a_transaction_that_an_earlier_one_began(shop):
+    session = scoped_session(shop.app.session)
+
+    @shop.app.task(max_attempts=1)
+    def book(order_id):
+        session.add(point := Point(order_id=order_id))
+        if order_id == 2:
+            raise KeyError
+        session.commit()
+        return point.id  # Loading it begins another transaction.
+
+    shop.queue.send_all(book.message(order_id) for order_id in (1, 2, 3))
+    assert [outcome.state for outcome in run_claimable(shop.queue, shop.app)] == ["done", "failed", "done"]
+    session.remove()
+    assert shop.points() == [1, 3]
+
+
 def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
     @way.task()
     def book():

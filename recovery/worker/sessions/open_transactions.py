@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 import sys
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -38,6 +39,16 @@ NOT_SENT: Final = (
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
 _senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
 """Maps each transaction to the attempt that sent messages in it. It is global because any thread may commit."""
+
+
+class _LeftOpen(threading.local):
+    """The sessions that handlers have left in a transaction. With a `scoped_session`, the next one continues it."""
+
+    def __init__(self) -> None:
+        self.sessions: WeakSet[Session] = WeakSet()
+
+
+_left_open: Final = _LeftOpen()
 
 
 def watch_sessions() -> None:
@@ -168,7 +179,7 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 def check_left_open(attempt: Attempt) -> None:
     """Log a warning if a handler left a transaction open, or sent messages without committing them.
 
-    If a synchronous handler raised an exception, also roll back its open sessions.
+    If a synchronous handler raised an exception, also roll back the sessions that are open in its thread.
     """
     callee = attempt.callee
     has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)
@@ -182,6 +193,9 @@ def check_left_open(attempt: Attempt) -> None:
                 LEFT_OPEN, f"The function {callee.name!r}" if callee.name else f"The handler of {attempt.claim.queue!r}"
             )
         # Skip async handlers, which can share a session, and sessions whose bound connection owns the transaction.
-        if not (attempt.has_returned or callee.awaits_steps or isinstance(session.bind, sa.Connection)):
+        if not (callee.awaits_steps or isinstance(session.bind, sa.Connection)):
+            _left_open.sessions.add(session)
+    if not (attempt.has_returned or callee.awaits_steps):
+        while _left_open.sessions:
             with suppress(sa.exc.SQLAlchemyError):
-                session.rollback()
+                _left_open.sessions.pop().rollback()
