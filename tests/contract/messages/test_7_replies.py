@@ -29,6 +29,8 @@ from recovery import (
     Unavailable,
     WrongState,
 )
+from recovery.storage.log import warn_once
+from recovery.testing import run_claimable
 from tests.plugins.commands import wait_for
 from tests.plugins.queues import AUTH, BACKOFF_SECONDS, LEASE_SECONDS, SETTINGS, also_async, envelope
 
@@ -476,6 +478,22 @@ def test_7_5_and_7_6_wait(queue, claimed, unchanged):
     queue.finish(claim, 5)
     with unchanged():
         assert queue.wait(claim.task_id, 0) == queue.task(claim.task_id)
+
+
+def test_7_6_a_handler_that_waits_for_long_is_told_of_its_slot(queue, monkeypatch, caplog):
+    monkeypatch.setattr("recovery.queue.queue.LONG_WAIT_SECONDS", 0.0)
+    warn_once.cache_clear()
+    other = queue.receive(envelope("other", queue="unserved"), AUTH).task_id
+
+    def wait(_payload):
+        with contextlib.suppress(TimeoutError):
+            queue.wait(other, 0.2)
+
+    wait(None)
+    assert caplog.text == ""
+    queue.receive(envelope(), AUTH)
+    run_claimable(queue, wait)
+    assert caplog.text.count("keeps its slot") == 1
 
 
 @also_async

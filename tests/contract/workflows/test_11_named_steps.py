@@ -199,6 +199,19 @@ def test_11_25_unnamed_steps_that_differ_go_on_and_need_attention(queue, clock, 
     assert attention(queue) == {}
 
 
+@pytest.mark.parametrize("has_name", [False, True])
+def test_11_25_a_fan_out_whose_list_has_become_empty_needs_attention(queue, caplog, has_name):
+    def fan_out(messages):
+        return lambda _, task: [(task.named("parts") if has_name else task).call_all(messages), ask(task)]
+
+    def after(_, task):
+        return (task.named("parts") if has_name else task).call_all([])
+
+    task = deployed(queue, fan_out([Message("echo", {})]), after)
+    assert (task.state, attention(queue)) == ("done", {"steps_differ": 1})
+    assert "step 1: the handler returned without reaching it; if a query chooses the steps" in caplog.text
+
+
 @on_sqlite
 def test_11_25_a_renamed_step_is_predicted_and_needs_attention(queue, command, monkeypatch):
     def named(name):
