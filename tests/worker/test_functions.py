@@ -214,6 +214,23 @@ def test_4_21_an_unknown_name_is_put_off_at_no_cost(queue, app, clock):
     assert (queue.task(task_id).result, attention(queue)) == ("renamed", {})
 
 
+def test_4_21_a_function_that_has_moved_can_be_registered_in_its_old_queue_too(queue, app, clock, caplog):
+    task_id = queue.send(App().task(lambda user_id: 0, name="remind").message(7)).task_id
+    app.task(lambda: "other", name="other")
+
+    @app.task(queue="reminders", claim=True)
+    def remind(claim, user_id: int):
+        return [claim.queue, user_id]
+
+    run_claimable(queue, app)
+    assert "If it has moved to another queue" in caplog.text
+    app.task(remind, queue="default", claim=True)
+    clock.advance(5)
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == ["default", 7]
+    assert remind.message(7).to == "reminders"
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("error", "attempts"), [(OSError, 5), (Postponed, 0)])
 def test_4_21_a_failing_function_pauses_only_itself(queue, app, clock, error, attempts):

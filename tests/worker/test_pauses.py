@@ -194,6 +194,20 @@ def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
 
 
 @only_sqlite
+def test_4_17_a_task_with_attempts_to_spare_is_the_trial_before_one_without(shop, start):
+    app = App()
+    charge = app.task(lambda: 1 / 0, name="charge", backoff=10)
+    first = shop.send(charge.message()).task_id
+    fleet = start(app)
+    fleet.live(12, tick_seconds=1)
+    assert shop.task(first).attempts == 2
+    others = shop.send_all(charge.message() for _ in range(10))
+    fleet.live(70, tick_seconds=1)
+    assert shop.task(first).state == "pending"
+    assert sum(shop.task(ack.task_id).attempts for ack in others) == 11
+
+
+@only_sqlite
 def test_4_17_a_retry_with_another_error_does_not_wait_behind_bad_records(shop, start):
     billing = Billing(shop)
     billing.send(8, is_bad=True)
