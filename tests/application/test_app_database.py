@@ -4,6 +4,8 @@ import asyncio
 import copy
 import gc
 import pickle
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -18,7 +20,7 @@ from recovery.testing import make_claim, redirect, redirect_async, run_claimable
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite, wait_for
-from tests.plugins.databases import only_postgresql
+from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 
 
@@ -347,3 +349,18 @@ def test_4_32_what_the_worker_prints_names_the_database_of_its_app(work, command
     ran = command.end(worker)
     assert f"Waiting for tasks of default in {url}" in ran.err
     assert f"recovery show {task_id[:12]} --url {url}" in ran.out
+
+
+@only_sqlite
+def test_9_2_a_dropped_app_may_be_collected_while_its_thread_has_locked_the_files(database_url):
+    script = f"""
+import gc, recovery
+from recovery.storage.backends.sqlite import locks
+gc.disable()
+app = recovery.App(url={database_url!r}, principal="shop")
+app.task(lambda: None, name="nothing").send()
+del app
+with locks._guard:
+    assert gc.collect()
+"""
+    subprocess.run([sys.executable, "-c", script], check=True, timeout=60)

@@ -3,16 +3,16 @@
 import asyncio
 import contextvars
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
 
 from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, TaskRepository
 from recovery.testing import run_claimable, sent
-from tests.plugins.commands import wait_for
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
@@ -68,7 +68,7 @@ def test_4_33_a_repeated_id_is_recognized_at_once(shop, first):
 
 
 @pytest.mark.parametrize(
-    ("other", "looks", "error"), [("ada", False, None), ("ada", True, "Busy"), ("bob", False, "PayloadCollision")]
+    ("other", "looks", "error"), [("ada", False, None), ("ada", True, None), ("bob", False, "PayloadCollision")]
 )
 def test_4_33_an_id_that_is_taken_later_fails_the_attempt_only_if_that_matters(shop, other, looks, error):
     mail = mail_of(shop.app).using(message_id="welcome")
@@ -82,9 +82,35 @@ def test_4_33_an_id_that_is_taken_later_fails_the_attempt_only_if_that_matters(s
             session.add(Point(order_id=7))
 
     (task,) = run(shop, confirm.message())
-    assert (task.state, shop.points()) == (("pending", []) if error else ("done", [7]))
+    assert (task.state, shop.points()) == (("pending", []) if error else ("done", [] if looks else [7]))
     assert not error or task.last_error.startswith(error)
     assert mails(shop.queue) == [other]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@plain
+def test_4_33_only_one_of_several_functions_is_told_that_a_message_is_new(shop, database_url, is_async):
+    url = shop.engine.url.set(drivername="sqlite+aiosqlite") if database_url.startswith("sqlite") else shop.engine.url
+    sessions = async_sessionmaker(create_async_engine(url, poolclass=sa.NullPool)) if is_async else shop.app.session
+    app = App(session=sessions)
+    app.queue("default", slots=3)
+    mail = mail_of(app)
+
+    def item(session, order: int):
+        is_new = not mail.using(message_id=str(order)).send(order).duplicate
+        threading.Event().wait(0.05)
+        return is_new
+
+    async def async_item(session, order: int):
+        ack = await mail.using(message_id=str(order)).send_async(order)
+        await asyncio.sleep(0.05)
+        return not ack.duplicate
+
+    function = app.task(async_item if is_async else item, session=True, max_attempts=1)
+    shop.queue.send_all(function.message(order) for order in (1, 1, 1, 2, 2, 2))
+    Worker(shop.queue, app, queues=["default"]).run(drain=True)
+    assert sorted(task.result for task in sent(shop.queue, "default")) == [False] * 4 + [True] * 2
+    assert mails(shop.queue) == [1, 2]
 
 
 def test_4_33_a_lost_parent_is_refused_at_once(shop):
@@ -355,30 +381,3 @@ def test_4_33_tasks_may_send_to_each_others_keys(open_queue, database_url):
     queue.send_all(transfer.using(key=own).message(own, other, 100) for own, other in ("ab", "ba"))
     assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"] * 202
     engine.dispose()
-
-
-@only_postgresql
-def test_4_33_a_request_may_change_a_row_after_its_send_with_the_same_key(shop):
-    mail = mail_of(shop.app).using(key="7")
-    with Session(shop.engine) as session, session.begin():
-        session.add(Point(id=7, order_id=0))
-
-    @shop.task(max_attempts=1)
-    def confirm(session):
-        point = session.get_one(Point, 7)
-        mail.send("second")
-        point.order_id = Point.order_id + 1
-
-    waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
-
-    def finish_request():
-        wait_for(lambda: request.scalar(sa.text(waiting)))
-        request.get_one(Point, 7).order_id = Point.order_id + 1
-        request.commit()
-
-    with Session(shop.engine) as request, ThreadPoolExecutor(1) as thread:
-        shop.queue.on(request).send(mail.message("first"))
-        finished = thread.submit(finish_request)
-        (task,) = run(shop, confirm.message())
-        finished.result()
-    assert (task.state, shop.points()) == ("done", [2])

@@ -183,8 +183,9 @@ def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, ca
 
 
 @coroutines
-def test_4_33_a_send_without_await_joins(shop, database_url, caplog):
+def test_4_33_a_send_without_await_joins_only_for_the_apps_own_functions(shop, database_url, caplog):
     mail = mail_of(App(url=database_url, principal="post"))
+    own_mail = mail_of(shop.app)
 
     @shop.app.task(session=True)
     async def confirm(session):
@@ -192,12 +193,14 @@ def test_4_33_a_send_without_await_joins(shop, database_url, caplog):
         mail.send("bob")
         await mail.using(own_transaction=True).send_async("cy")
         await mail.send_async("joined")
-        await asyncio.to_thread(mail.send, "from a thread")
+        own_mail.send("own")
+        await asyncio.to_thread(own_mail.send, "from a thread")
         raise KeyError
 
     run(shop, confirm.message())
-    assert mails(shop.queue) == ["cy"]
-    assert "(discarded 4 sent messages; own_transaction=True keeps one)" in caplog.text
+    assert mails(shop.queue) == ["ada", "bob", "cy"]
+    assert caplog.text.count("has sent a message without await") == 1
+    assert "(discarded 3 sent messages; own_transaction=True keeps one)" in caplog.text
 
 
 @pytest.mark.parametrize("opens_queue", [False, True])
