@@ -296,6 +296,18 @@ def test_4_33_an_awaited_task_is_stored_separately(shop, backend, caplog, has_wr
     assert ("unless it has a message_id" in caplog.text) == (not is_locked)
 
 
+def test_4_33_a_wait_for_a_written_message_names_the_remedy(shop, caplog):
+    mail = mail_of(shop.app).using(message_id="welcome")
+
+    @shop.task()
+    def confirm(session):
+        if not (ack := mail.send("ada")).duplicate:
+            shop.app.get_queue().wait(ack.task_id, 0)
+
+    assert run(shop, confirm.message())[0].last_error.startswith("NotFound")
+    assert "Send it with function.using(own_transaction=True)" in caplog.text
+
+
 @coroutines
 def test_4_33_an_async_function_can_await_its_task(shop, database_url):
     mail = mail_of(shop.app)

@@ -1,5 +1,6 @@
 """The order in which requests and functions with a session lock keys and rows (clauses 4.33 and 12.2)."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,13 +10,13 @@ from sqlalchemy.orm import Session
 
 from recovery import App, Busy
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.testing import sent
+from recovery.testing import run_claimable, sent
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
-from tests.worker.test_session_sends import mail_of, run
+from tests.worker.test_session_sends import coroutines, mail_of, run
 
 pytestmark = only_postgresql
 WAITING = sa.text("SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))")
@@ -76,6 +77,38 @@ def test_12_2_a_function_commits_although_a_request_has_its_key(shop, request_se
         assert sent(shop.queue)[1].state == "blocked"
         shop.queue.reconcile()
     assert sent(shop.queue)[1].state == "pending"
+
+
+@plain
+def test_12_2_a_key_that_stays_locked_is_passed_on_when_it_is_free(shop, request_session):
+    @shop.task()
+    def recalculate(session):
+        shop.queue.on(request_session).send("default", {"recovery:function": "unknown"}, key="7")
+
+    shop.queue.send(recalculate.using(key="7").message())
+    assert [outcome.state for outcome in run_claimable(shop.queue, shop.app)] == ["done"]
+    request_session.commit()
+    wait_for(lambda: sent(shop.queue)[1].state == "pending")
+
+
+@coroutines
+def test_4_33_gathered_sends_with_keys_are_each_written_once(shop):
+    mail = mail_of(shop.app)
+
+    async def send(session, number):
+        for _ in range(number * 5):
+            await asyncio.sleep(0)
+        keyed = mail.using(key=str(number // 3), message_id=str(number))
+        ack = await (keyed.send_async(number) if number % 2 else keyed.on(session).send(number))
+        return ack.duplicate
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        await session.execute(sa.select(1))
+        return await asyncio.gather(*(send(session, number) for number in range(60)))
+
+    assert run(shop, confirm.message())[0].result == [False] * 60
+    assert sorted(int(task.key) for task in shop.queue.tasks(queue="mail", state="pending")) == list(range(20))
 
 
 @pytest.mark.parametrize("change", ["at the commit", "flush", "update", "for update"])
