@@ -139,6 +139,28 @@ def test_4_33_a_function_locks_a_key_before_a_row_that_it_changes_later(shop, re
     assert [each.payload["to"] for each in sent(shop.queue, "mail")] == ["first", "second"]
 
 
+@plain
+def test_4_33_a_function_and_a_request_may_send_to_two_keys_in_the_same_order(shop, request_session):
+    mail = mail_of(shop.app)
+
+    @shop.task(max_attempts=1)
+    def confirm(session):
+        for key in "ba":
+            mail.using(key=key).send("function")
+
+    def finish_request():
+        wait_for(lambda: request_session.scalar(WAITING))
+        shop.queue.on(request_session).send(mail.using(key="a").message("request"))
+        request_session.commit()
+
+    with ThreadPoolExecutor(1) as thread:
+        shop.queue.on(request_session).send(mail.using(key="b").message("request"))
+        finished = thread.submit(finish_request)
+        (task,) = run(shop, confirm.message())
+        finished.result()
+    assert (task.state, len(sent(shop.queue, "mail"))) == ("done", 4)
+
+
 @pytest.mark.slow
 @plain
 def test_12_2_requests_and_the_tasks_of_their_key_never_deadlock(shop, request_session, open_queue):

@@ -388,6 +388,27 @@ def test_4_25_a_failed_task_rolls_back_a_transaction_that_an_earlier_one_began(s
     assert shop.points() == [1, 3]
 
 
+@plain
+@pytest.mark.parametrize("use", ["none", "execute", "change"])
+def test_4_25_a_failed_task_rolls_back_an_open_session_only_if_it_has_used_it(shop, use):
+    session = Session(shop.engine, autoflush=False)
+    point = Point(order_id=1)
+
+    @shop.app.task(max_attempts=1)
+    def fail():
+        if use == "execute":
+            session.execute(sa.insert(Point).values(order_id=2))
+        elif use == "change":
+            point.order_id = 2
+            session.flush()
+        raise KeyError
+
+    shop.queue.send_all([shop.app.task(lambda: session.add(point), name="add").message(), fail.message()])
+    run_claimable(shop.queue, shop.app)
+    session.commit()
+    assert shop.points() == ([1] if use == "none" else [])
+
+
 def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
     @way.task()
     def book():

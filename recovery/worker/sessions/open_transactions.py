@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sqlite3
 import sys
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -41,16 +40,6 @@ _senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDi
 """Maps each transaction to the attempt that sent messages in it. It is global because any thread may commit."""
 
 
-class _LeftOpen(threading.local):
-    """The sessions that handlers have left in a transaction. With a `scoped_session`, the next one continues it."""
-
-    def __init__(self) -> None:
-        self.sessions: WeakSet[Session] = WeakSet()
-
-
-_left_open: Final = _LeftOpen()
-
-
 def watch_sessions() -> None:
     """Install event listeners that track the transactions of all SQLAlchemy sessions, without modifying them.
 
@@ -74,6 +63,20 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
         attempt.sessions.add(session)
         if attempt.session_guard is not None:
             attempt.session_guard.notice(session)
+
+
+def _watch_for_reuse(session: Session) -> None:
+    """Notice when a later attempt continues a session's open transaction, as it does with a `scoped_session`."""
+    if not sa.event.contains(session, "before_attach", _on_reuse):
+        sa.event.listen(session, "before_attach", _on_reuse)
+        sa.event.listen(session, "before_flush", _on_reuse)
+        sa.event.listen(session, "do_orm_execute", lambda execution: _on_reuse(execution.session))
+
+
+def _on_reuse(session: Session, *_: object) -> None:
+    if isinstance(attempt := handlers.current.get(), Attempt):
+        attempt.sessions = attempt.sessions or WeakSet()
+        attempt.sessions.add(session)
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
@@ -179,7 +182,7 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 def check_left_open(attempt: Attempt) -> None:
     """Log a warning if a handler left a transaction open, or sent messages without committing them.
 
-    If a synchronous handler raised an exception, also roll back the sessions that are open in its thread.
+    If a synchronous handler raised an exception, also roll back its open sessions.
     """
     callee = attempt.callee
     has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)
@@ -193,9 +196,10 @@ def check_left_open(attempt: Attempt) -> None:
                 LEFT_OPEN, f"The function {callee.name!r}" if callee.name else f"The handler of {attempt.claim.queue!r}"
             )
         # Skip async handlers, which can share a session, and sessions whose bound connection owns the transaction.
-        if not (callee.awaits_steps or isinstance(session.bind, sa.Connection)):
-            _left_open.sessions.add(session)
-    if not (attempt.has_returned or callee.awaits_steps):
-        while _left_open.sessions:
+        if callee.awaits_steps or isinstance(session.bind, sa.Connection):
+            continue
+        if attempt.has_returned:
+            _watch_for_reuse(session)
+        else:
             with suppress(sa.exc.SQLAlchemyError):
-                _left_open.sessions.pop().rollback()
+                session.rollback()
