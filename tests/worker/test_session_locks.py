@@ -139,6 +139,24 @@ def test_4_33_a_function_locks_a_key_before_a_row_that_it_changes_later(shop, re
     assert [each.payload["to"] for each in sent(shop.queue, "mail")] == ["first", "second"]
 
 
+@pytest.mark.parametrize("statement", ["DELETE FROM points WHERE id = 8", "SELECT pg_advisory_xact_lock(8)"])
+def test_4_33_a_key_that_a_savepoint_has_freed_is_locked_again(shop, open_queue, statement):
+    mail = mail_of(shop.app).using(key="7")
+    impatient = open_queue(principal="web", busy_seconds=0.1)
+
+    @shop.task(max_attempts=1)
+    def confirm(session):
+        mail.send("function")
+        with session.begin_nested() as savepoint:
+            session.execute(sa.text(statement))
+            savepoint.rollback()
+        session.execute(sa.text(statement))
+        with pytest.raises(Busy):
+            impatient.send(mail.message("request"))
+
+    assert run(shop, confirm.message())[0].state == "done"
+
+
 @plain
 def test_4_33_a_function_and_a_request_may_send_to_two_keys_in_the_same_order(shop, request_session):
     mail = mail_of(shop.app)
