@@ -151,7 +151,7 @@ def test_a_request_from_the_form_to_the_approval(page, firm):
     in_thread(run_claimable, firm, team.app)
     tap(page, "link", "Overview")
     tap(page, "link", "Last day")
-    expect(page.get_by_role("img", name="Done and failed tasks per half hour")).to_be_visible()
+    expect(page.get_by_role("img", name="Done tasks, failed tasks and failed attempts per half hour")).to_be_visible()
     expect(page.get_by_role("article")).to_contain_text("firm asks boss For the request release-2.0")
     expect(page.get_by_role("button", name="yes")).to_be_in_viewport()
     assert page.get_by_role("button", name="yes").bounding_box()["height"] >= 44
