@@ -35,11 +35,13 @@ def reward(session, order_id: int):
     time.sleep(random.uniform(0, 0.02))
     return os.getpid()
 
+receipt = coroutines.task(lambda order_id: None, name="receipt", queue="receipts")
+
 @coroutines.task(session=True, backoff=0, name="reward")
 async def reward_async(session, order_id: int):
     while os.path.exists(f"hold-{order_id}"):
         await asyncio.sleep(0.01)  # Keep running until the test has cancelled this task.
-    coroutines.get_queue().send("receipts", {"order_id": order_id})
+    receipt.send(order_id)
     await session.execute(ADD, {"id": order_id})
     await asyncio.sleep(random.uniform(0, 0.02))
     return os.getpid()
@@ -72,7 +74,8 @@ def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app, slots, 
         with queue.engine.begin() as connection:
             connection.exec_driver_sql("CREATE TABLE orders (id integer PRIMARY KEY, points integer)")
             connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(tasks + 1)])
-        command.start("work", "--app", f"shop:{app}", "--slots", slots, "--lease-seconds", 5, SHOP_URL=command.url)
+        options = ("--queue", "default", "--slots", slots, "--lease-seconds", 5)
+        command.start("work", "--app", f"shop:{app}", *options, SHOP_URL=command.url)
         ids, killed = [cancel_while_it_runs(queue, command.folder, 0)], set()
         for start in range(1, tasks, TASKS_PER_KILL):
             ids += [ack.task_id for ack in queue.send_all(map(order, range(start, start + TASKS_PER_KILL)))]
