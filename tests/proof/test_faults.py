@@ -38,6 +38,7 @@ def modules_for(expression):
 def failures(copy, server, *arguments):
     """Run tests in a copy of the project until one fails, and return its id. An error in a fixture does not count."""
     options = ("-x", "-q", "--tb=line", "-rf", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-p", "timeout")
+    options += ("-p", "no:unraisableexception")  # A test that fails may leak a connection, which would crash pytest.
     variables = {URL_VARIABLE: server.admin_url, VARIABLE: ",".join(BACKENDS), "PYTHONPATH": str(copy)}
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", *options, "-m", "not release", *arguments],
