@@ -98,12 +98,12 @@ def test_4_33_only_one_of_several_functions_is_told_that_a_message_is_new(shop, 
 
     def item(session, order: int):
         is_new = not mail.using(message_id=str(order)).send(order).duplicate
-        threading.Event().wait(0.05)
+        threading.Event().wait(0.05)  # Let the other slots send before this one commits.
         return is_new
 
     async def async_item(session, order: int):
         ack = await mail.using(message_id=str(order)).send_async(order)
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.05)  # Let the other slots send before this one commits.
         return not ack.duplicate
 
     function = app.task(async_item if is_async else item, session=True, max_attempts=1)

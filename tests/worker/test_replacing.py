@@ -60,7 +60,7 @@ OUTLASTS_THE_GRACE = """
 def pay():
     while not recovery.handlers.should_stop():
         time.sleep(0.05)
-    time.sleep(4)
+    time.sleep(4)  # Longer than the grace period and the wait for a stuck handler.
 """
 PLAIN = {"recovery:function": "plain"}
 

@@ -97,7 +97,7 @@ def test_4_33_gathered_sends_with_keys_are_each_written_once(shop):
 
     async def send(session, number):
         for _ in range(number * 5):
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # Send while an earlier coroutine is in the middle of its write.
         keyed = mail.using(key=str(number // 3), message_id=str(number))
         ack = await (keyed.send_async(number) if number % 2 else keyed.on(session).send(number))
         return ack.duplicate

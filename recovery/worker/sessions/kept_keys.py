@@ -1,4 +1,4 @@
-"""Passes on the key of a task whose function has committed while a sender had locked that key (clause 12.2)."""
+"""Gives a finished task's key to the next task, if the key was locked when the function committed (clause 12.2)."""
 
 from __future__ import annotations
 

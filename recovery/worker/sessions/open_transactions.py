@@ -59,8 +59,7 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     if (hook_sessions := _hook_sessions.get()) is not None:
         hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
-        attempt.sessions = attempt.sessions or WeakSet()
-        attempt.sessions.add(session)
+        _record_session(attempt, session)
         if attempt.session_guard is not None:
             attempt.session_guard.notice(session)
 
@@ -75,8 +74,12 @@ def _watch_for_reuse(session: Session) -> None:
 
 def _on_reuse(session: Session, *_: object) -> None:
     if isinstance(attempt := handlers.current.get(), Attempt):
-        attempt.sessions = attempt.sessions or WeakSet()
-        attempt.sessions.add(session)
+        _record_session(attempt, session)
+
+
+def _record_session(attempt: Attempt, session: Session) -> None:
+    attempt.sessions = attempt.sessions or WeakSet()
+    attempt.sessions.add(session)
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
