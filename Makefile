@@ -152,7 +152,7 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 PUBLISHED := --out benchmarks/baselines
 LAST_RELEASE := --earlier f020d79
 
-baselines: setup ## measure all published figures again, also in Docker, in about four hours
+baselines: setup ## measure all published figures again, also in Docker, in about three hours
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
@@ -161,6 +161,7 @@ baselines: setup ## measure all published figures again, also in Docker, in abou
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)
+	$(BIN)/recovery bench steady --minutes 6 --rate 500 --keep --sqlite --embedded
 
 # The lock files have names, versions and hashes for every platform and Python version. They have no index URL, so each
 # user installs from their own index. Locked versions are kept where possible; UPGRADE=1 takes the newest of everything.
