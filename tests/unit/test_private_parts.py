@@ -12,7 +12,7 @@ import re
 import psycopg
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
 
 from recovery import Queue, StatementFailed, open_engine
 from recovery.storage.backends import compiled
@@ -163,6 +163,16 @@ def test_state_of_objects():
     order = Order()
     assert order._sa_instance_state is sa.inspect(order)
     assert Order._sa_class_manager.mapper is sa.inspect(Order)
+
+
+@pytest.mark.parametrize("scopefunc", [None, lambda: "request"])
+def test_new_sessions(scopefunc):
+    scoped = scoped_session(Session, scopefunc)
+    reported = []
+    for _ in range(2):
+        internals.listen_to_new_sessions(scoped.registry, lambda *arguments: reported.append(arguments))
+    session = scoped()
+    assert reported == [(scoped.registry, session)]
 
 
 def test_await_only():

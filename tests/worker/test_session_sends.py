@@ -417,6 +417,25 @@ def test_4_33_a_send_after_remove_is_committed_with_later_changes(shop):
 
 
 @plain
+@pytest.mark.parametrize("sends_first", [False, True])
+def test_4_33_a_rollback_after_remove_drops_messages(shop, sends_first):
+    mail = mail_of(shop.app)
+    scoped = shop.app.session = scoped_session(shop.app.session)
+
+    @shop.task()
+    def confirm(session):
+        if sends_first:
+            mail.send("ada")
+        scoped.remove()
+        mail.send("bob")
+        scoped.rollback()
+        mail.send("cy")
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["cy"]
+
+
+@plain
 def test_4_26_a_helper_may_store_a_detached_object(shop):
     @shop.task()
     def confirm(session):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn
 
@@ -63,6 +64,22 @@ def listen_to_all_statements(listener: Callable[..., None]) -> None:
     """Add one of the library's own `before_cursor_execute` listeners to all engines. `is_unobserved` ignores it."""
     sa.event.listen(sa.Engine, "before_cursor_execute", listener)
     _own_listeners.append(listener)
+
+
+def listen_to_new_sessions(registry: Any, listener: Callable[[Any, Any], None]) -> None:
+    """Call `listener(registry, session)` whenever the registry of a `scoped_session` creates a session.
+
+    A registry keeps its first listener. Do nothing if it is not known how the registry creates sessions.
+    """
+    create = getattr(registry, "createfunc", None)
+    if create is not None and getattr(create, "func", None) is not _create_and_report:
+        registry.createfunc = partial(_create_and_report, create, partial(listener, registry))
+
+
+def _create_and_report(create: Callable[[], Any], report: Callable[[Any], None]) -> Any:
+    session = create()
+    report(session)
+    return session
 
 
 def is_unobserved(bind: sa.Engine | sa.Connection, *, is_prepared: bool = True) -> bool:
