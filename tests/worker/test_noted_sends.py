@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, TaskRepository
+from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, RecoveryError, TaskRepository
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql, only_sqlite
@@ -184,6 +184,22 @@ def test_4_33_a_send_beside_the_first_statement_of_a_savepoint_is_inside_it(shop
         await savepoint.rollback()
 
     assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", [])
+
+
+@coroutines
+def test_4_33_an_awaited_send_that_raises_is_not_stored_later(shop):
+    mail = mail_of(shop.app)
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        connection = await session.connection()
+        await connection.invalidate()
+        with pytest.raises((RecoveryError, sa.exc.SQLAlchemyError)):
+            await mail.using(message_id="welcome").send_async("ada")
+        await session.close()
+        await mail.send_async("bob")
+
+    assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", ["bob"])
 
 
 def test_4_33_a_close_that_drops_the_messages_of_a_savepoint_fails_the_task(shop):
