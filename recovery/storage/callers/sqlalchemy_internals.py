@@ -69,7 +69,7 @@ def listen_to_all_statements(listener: Callable[..., None]) -> None:
 def listen_to_new_sessions(registry: Any, listener: Callable[[Any, Any], None]) -> None:
     """Call `listener(registry, session)` whenever the registry of a `scoped_session` creates a session.
 
-    A registry keeps its first listener. Do nothing if it is not known how the registry creates sessions.
+    Do nothing if the registry already has a listener, or if it has no `createfunc` to wrap.
     """
     create = getattr(registry, "createfunc", None)
     if create is not None and getattr(create, "func", None) is not _create_and_report:
