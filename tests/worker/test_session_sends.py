@@ -436,6 +436,22 @@ def test_4_33_a_rollback_after_remove_drops_messages(shop, sends_first):
 
 
 @plain
+def test_4_33_an_unused_session_after_remove_gets_no_messages(shop):
+    mail = mail_of(shop.app).using(message_id="welcome")
+    scoped = shop.app.session = scoped_session(shop.app.session)
+
+    @shop.task()
+    def confirm(session):
+        scoped.remove()
+        scoped()
+        if not mail.send("ada").duplicate:
+            session.add(Point(order_id=7))
+
+    run(shop, confirm.message())
+    assert (mails(shop.queue), shop.points()) == (["ada"], [7])
+
+
+@plain
 def test_4_26_a_helper_may_store_a_detached_object(shop):
     @shop.task()
     def confirm(session):
