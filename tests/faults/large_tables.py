@@ -30,18 +30,27 @@ FILL = (
 """Ended and running tasks, and tasks that are claimable much later; replies that were sent, or are on their way."""
 
 
-def fill(engine):
+def fill(engine, rows=ROWS):
     """Make the tables large."""
     with engine.begin() as connection:
         for statement in FILL:
             text = sa.text(statement + NUMBERS[engine.dialect.name])
-            connection.execute(text, {"last": 1_000_000 + ROWS})
+            connection.execute(text, {"last": 1_000_000 + rows})
 
 
 def analyse(engine):
     """Let the database look at its tables."""
     with engine.begin() as connection:
         connection.exec_driver_sql("ANALYZE")
+
+
+def analyse_emptied(engine):
+    """Analyse tables that have only deleted rows. PostgreSQL then expects one row, however much they grow."""
+    fill(engine, rows=10)
+    with engine.begin() as connection:
+        for name in ("outbox", "tasks", "inbox"):
+            connection.exec_driver_sql(f"DELETE FROM {name}")
+    analyse(engine)
 
 
 @pytest.fixture

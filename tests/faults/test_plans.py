@@ -10,10 +10,11 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import App, Message, Queue, Receipt, ReceiptRepository, Receiver
+from recovery.model.access.webhooks import Event
 from recovery.model.exchange import Action, Exchange, Update
 from recovery.testing import run_claimable
 from recovery.worker.dispatcher import Dispatcher
-from tests.faults.large_tables import NUMBERS, ROWS, analyse, fill, rows_read
+from tests.faults.large_tables import NUMBERS, ROWS, analyse, analyse_emptied, fill, rows_read
 from tests.faults.large_tables import engine as engine
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -100,6 +101,21 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
         queue.finish_batch([(claim, 1) for claim in claims])
         queue.runtime.exchange(Exchange("w", [Update(last, Action.FINISH)], numbers={last.task_id: 9}))
         queue.reconcile()
+    assert not scans
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_9_20_indexes_after_autovacuum_has_found_only_deleted_rows(engine, clock):
+    """Tasks, replies and a webhook's duplicates are found by index when the tables have grown again."""
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    webhook = queue.create_webhook("github", kind="github", to="pushes")
+    analyse_emptied(engine)
+    fill(engine)
+    with rows_read(engine) as scans:
+        call_everything(queue, "after")
+        acks = [queue.runtime.receive_event(webhook, Event(name, "push", {}, "digest", ())) for name in ("a", "b")]
+    assert [ack.duplicate for ack in acks] == [False, True]
     assert not scans
 
 

@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from recovery import Queue, ReadOnly
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker, chores
-from tests.faults.large_tables import analyse, fill, rows_read
+from tests.faults.large_tables import analyse, analyse_emptied, fill, rows_read
 from tests.faults.large_tables import engine as engine
 from tests.faults.places import at_commit, lose_answer
 from tests.plugins.queues import SETTINGS
@@ -60,15 +60,18 @@ def test_11_9_a_stored_cancel_is_confirmed_whatever_follows(queue):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_analysed", [False, True])
-def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, is_analysed):
+@pytest.mark.fresh_database
+@pytest.mark.parametrize("analysed", ["never", "when emptied", "when full"])
+def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, analysed):
+    if analysed == "when emptied":
+        analyse_emptied(queue.engine)
     fill(queue.engine)
     run_script(
         database_url,
         "UPDATE tasks SET state = 'suspended', lease_until = NULL WHERE state = 'running';"
         "UPDATE tasks SET state = 'blocked', caller = number - 1 WHERE state = 'pending';",
     )
-    if is_analysed:
+    if analysed == "when full":
         analyse(queue.engine)
     many = []
     if backend == "sqlite":

@@ -35,6 +35,7 @@ from recovery.repositories.sql.messages.keys import SEPARATOR, KeySql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.workflows.emitting import EventSql
+from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
 
 OPTIONS: Final = ("kind", "to", "events", "fields", "prompt", "rate", "title")
@@ -188,8 +189,8 @@ class WebhookSql(Sql):
         """Given the hash of an incoming HTTP request, return the id of the task or event that it created, or None."""
         digests = self.tables.webhook_digests
         inbox = self.tables.inbox
-        stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
-        return self.execute(stored.where(digests.c.digest == digest)).scalar()
+        task_ids = sa.select(digests.c.task_id).where(digests.c.digest == digest).scalar_subquery()
+        return self.execute(sa.select(inbox.c.task_id).where(is_any(inbox.c.task_id, task_ids))).scalar()
 
     def _is_stored(self, name: str, delivery_id: str) -> bool:
         """Return whether the webhook has already accepted an HTTP request with this id."""
