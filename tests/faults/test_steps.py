@@ -11,6 +11,8 @@ from recovery.worker import Worker, chores
 from tests.faults.large_tables import analyse, analyse_emptied, fill, rows_read
 from tests.faults.large_tables import engine as engine
 from tests.faults.places import at_commit, lose_answer
+from tests.plugins.databases import only_postgresql
+from tests.plugins.pg_server import connect
 from tests.plugins.queues import SETTINGS
 from tests.plugins.steps import Firm, started
 from tests.upgrade.samples import run_script
@@ -85,6 +87,25 @@ def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, 
         assert queue.cancel(task_id)
         assert queue.cancel(queue.retry(task_id).task_id, chain=True)
     assert not found
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_database
+@only_postgresql
+def test_9_20_steps_are_found_by_index_after_a_purge_has_left_one_task(queue, database_url):
+    queue.send("other", {})
+    fill(queue.engine)
+    run_script(database_url, "".join(f"DELETE FROM {name} WHERE number > 1;" for name in ("outbox", "tasks", "inbox")))
+    with connect(database_url) as connection:
+        connection.execute("VACUUM ANALYZE")
+    claim = queue.claim("w", ["other"])
+    for _ in range(10):  # Often enough for PostgreSQL to keep its plans.
+        queue.runtime.steps(claim)
+    fill(queue.engine)
+    with rows_read(queue.engine) as scans:
+        queue.send("release", {"name": "2.0"})
+        assert run_claimable(queue, Firm().app)
+    assert not scans
 
 
 def test_11_9_a_worker_sweeps_by_itself(open_queue, database_url, monkeypatch):
