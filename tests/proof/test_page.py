@@ -46,7 +46,7 @@ def firm(page, database_url):
     with ApiInThread(database_url) as api, Queue.open(database_url, principal="firm") as queue:
         page.goto(api.url + api.pages.link("boss"))
         yield queue
-        page.goto("about:blank")
+        page.close()  # Otherwise its updates fail when the service stops.
 
 
 def refreshed(page):
@@ -279,7 +279,7 @@ def test_14_15_the_link_of_a_notice_leads_to_the_buttons(page, database_url, tmp
         expect(page.get_by_role("heading", name="boss answered at")).to_be_visible()
         in_thread(lambda: run_claimable(firm, asks, queues=["request"]))
         assert [firm.task(request).result for request in requests] == [["no", "Not on a Friday."], ["yes", None]]
-        page.goto("about:blank")
+        page.close()
 
 
 @on_sqlite
