@@ -102,16 +102,18 @@ class Program:
         self.do_add(session, world, name)
 
     def do_gather(self, session, world, name):
-        """Two asyncio tasks send at once, or two threads with the attempt's context."""
+        """Two asyncio tasks send at once, or two threads with the attempt's context. Either may fail alone."""
         names = [f"{name}a", f"{name}b"]
         mails = [world.mail.using(message_id=each) for each in names]
         if world.kind.startswith("async"):
-            await_only(asyncio.gather(*(mail.send_async() for mail in mails)))
+            futures = [asyncio.create_task(mail.send_async()) for mail in mails]
+            await_only(asyncio.wait(futures))
         else:
             with ThreadPoolExecutor(2) as pool:
-                for future in [pool.submit(contextvars.copy_context().run, mail.send) for mail in mails]:
-                    future.result()
-        self.expected.update(names)
+                futures = [pool.submit(contextvars.copy_context().run, mail.send) for mail in mails]
+        self.expected.update(each for each, future in zip(names, futures, strict=True) if future.exception() is None)
+        for future in futures:
+            future.result()
 
     def do_fork(self, session, world, name):
         if world.engine.dialect.name == "sqlite" and world.slots > 1:
