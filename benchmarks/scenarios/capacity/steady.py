@@ -117,7 +117,7 @@ def _send(queue: Queue, rate: float, sizes: Sizes, has_ended: threading.Event) -
 def _windows(command: Command, window_seconds: float, *, ages: bool) -> Iterator[Point]:
     """Age the tasks that have ended, and yield the figures of each part of the run."""
     started = window_started = time.monotonic()
-    aged = 0
+    last_counted = 0
     for part in range(1, WINDOWS + 1):
         waits: list[float] = []
         most_rows = 0
@@ -125,11 +125,12 @@ def _windows(command: Command, window_seconds: float, *, ages: bool) -> Iterator
             time.sleep(min(AGE_SECONDS, window_seconds))
             command.check_alive()
             most_rows = max(most_rows, _row_count(command))
-            while ended := _next_ended(command, aged):
+            while ended := _next_ended(command, last_counted):
                 if ages:
+                    # The newest task is aged next time. In an emptied table, SQLite would start again at number 1.
                     with command.connection.begin():
-                        rows.age(command.connection, command.tables, aged, ended[-1].number)
-                aged = ended[-1].number
+                        rows.age(command.connection, command.tables, last_counted - 1, ended[-1].number - 1)
+                last_counted = ended[-1].number
                 waits += [row.wait_seconds for row in ended]
                 if len(ended) < AGED_AT_ONCE:
                     break
