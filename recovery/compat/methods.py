@@ -15,7 +15,7 @@ from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.repositories import OutboxRepository, TaskRepository
 from recovery.repositories.sql.delivery.replies import ReplySql
 from recovery.repositories.sql.method_arguments import limited
-from recovery.repositories.sql.public import Units
+from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.tasks.claims import ClaimSql
 from recovery.repositories.sql.tasks.finishing import EndingSql, report_finish
 from recovery.repositories.sql.unit import Unit
@@ -49,7 +49,7 @@ class FormerMethods(FormerRun, FormerQuiet):
     def finish_and_claim(
         self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
     ) -> Claim | None:
-        units: Units = self._units
+        units: UnitRunner = self._units
         item = CheckedFinish(*checked_finish(claim, result, units.settings.result_bytes_max))
 
         def finish_and_claim(unit: Unit) -> Claim | None:
@@ -64,13 +64,13 @@ class FormerMethods(FormerRun, FormerQuiet):
 
     @deprecated("Use claim_reply().")
     def claim_reply_batch(self: Any, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
-        units: Units = self._units
+        units: UnitRunner = self._units
         checked_int(limit, "limit", 1, BATCH_MAX)
         return units.write(lambda unit: ReplySql(unit).claim_batch(owner, limit))
 
     @deprecated("Use settle().")
     def settle_batch(self: Any, items: Iterable[Settlement]) -> list[Verdict]:
-        units: Units = self._units
+        units: UnitRunner = self._units
         settlements = list(limited(items, "items"))
         if any(type(item) is not Settlement for item in settlements):
             raise InvalidEnvelope("Each item must be a Settlement.", field="items")

@@ -34,7 +34,7 @@ MOVED: Final = {
     "recovery.attempt": "recovery.worker.execution.attempt",
     "recovery.backend": "recovery.storage.backends",
     "recovery.backends": "recovery.storage.backends",
-    "recovery.backends.postgresql_silence": "recovery.storage.backends.postgresql.silence",
+    "recovery.backends.postgresql_silence": "recovery.storage.backends.postgresql.watchdog",
     "recovery.backends.sqlite_copies": "recovery.storage.backends.sqlite.copies",
     "recovery.backends.sqlite_forks": "recovery.storage.backends.sqlite.fork_gate",
     "recovery.backends.sqlite_locks": "recovery.storage.backends.sqlite.locks",
@@ -207,7 +207,8 @@ MOVED: Final = {
     "recovery.storage.backends.postgresql.notices": "recovery.storage.backends.postgresql.notify",
     "recovery.storage.backends.postgresql.sessions": "recovery.storage.backends.postgresql.begin",
     "recovery.storage.backends.postgresql_notices": "recovery.storage.backends.postgresql.notify",
-    "recovery.storage.backends.postgresql_silence": "recovery.storage.backends.postgresql.silence",
+    "recovery.storage.backends.postgresql.silence": "recovery.storage.backends.postgresql.watchdog",
+    "recovery.storage.backends.postgresql_silence": "recovery.storage.backends.postgresql.watchdog",
     "recovery.storage.backends.sqlite.callers": "recovery.storage.callers.sqlite_engines",
     "recovery.storage.backends.sqlite.forks": "recovery.storage.backends.sqlite.fork_gate",
     "recovery.storage.backends.sqlite.notices": "recovery.storage.backends.sqlite.backend",
@@ -278,7 +279,9 @@ RENAMED: Final = {
     "LOOK_SECONDS": "POLL_SECONDS",
     "Note": "ProcessNote",
     "Outcome": "DeliveryOutcome",
-    "PublicRepository": "PublicMethods",
+    "PublicMethods": "RepositoryBase",
+    "PublicRepository": "RepositoryBase",
+    "Units": "UnitRunner",
 }
 """Maps the old internal names to their current ones. Other names that ended in Repository end in Sql."""
 

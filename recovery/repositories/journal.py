@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from recovery.model.messages import Transition
-from recovery.repositories.sql.public import PublicMethods
+from recovery.repositories.sql.public import RepositoryBase
 from recovery.repositories.sql.tasks.history import (
     history_of,
 )
@@ -12,7 +12,7 @@ from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
 
 
-class JournalRepository(PublicMethods):
+class JournalRepository(RepositoryBase):
     """Reads the history of tasks in your transaction."""
 
     def of(self, task_id: str) -> list[Transition]:

@@ -13,13 +13,13 @@ from recovery.repositories.sql.delivery.effects import (
     Apply,
     EffectSql,
 )
-from recovery.repositories.sql.public import PublicMethods
+from recovery.repositories.sql.public import RepositoryBase
 from recovery.storage import backends
 from recovery.storage.backends.base import translate
 from recovery.storage.callers.execution_options import set_plain_options
 
 
-class ReceiptRepository(PublicMethods):
+class ReceiptRepository(RepositoryBase):
     """Stores the receipts of replies in your transaction, so that each reply takes effect once."""
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:

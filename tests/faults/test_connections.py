@@ -10,7 +10,7 @@ import time
 import pytest
 
 from recovery import Busy, CommitUnknown, Fenced, Queue, StatementFailed, Unavailable, migrate, open_engine
-from recovery.storage.backends.postgresql import silence as postgresql_silence
+from recovery.storage.backends.postgresql import watchdog
 from tests.faults.proxy import Proxy
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -70,7 +70,7 @@ def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered,
 @pytest.mark.release(part="soaks")
 def test_10_3_a_server_that_falls_silent(own_url, proxy, clock, monkeypatch):
     """The connection stays open, but nobody answers any more. The call ends all the same."""
-    monkeypatch.setattr(postgresql_silence, "SILENT_SECONDS", 3.0)
+    monkeypatch.setattr(watchdog, "SILENT_SECONDS", 3.0)
     outcomes = []
     for message in (0, 1, 2):  # The settings, BEGIN with the first statement, and COMMIT
         with opened(own_url, clock) as direct, opened(f"{proxy.url}&connect_timeout=2", clock) as queue:

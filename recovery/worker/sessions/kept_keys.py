@@ -10,7 +10,7 @@ from typing import Final
 from recovery.errors import RecoveryError
 from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.messages.keys import WAIT_MS, KeySql
-from recovery.repositories.sql.public import Units
+from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.repositories.sql.unit import Unit
 
@@ -59,5 +59,7 @@ class KeptKeys:
             return locked
 
         with suppress(RecoveryError):
-            return Units(database_runtime(self._queue).transactions, self._queue.settings).write(work, repeatable=True)
+            return UnitRunner(database_runtime(self._queue).transactions, self._queue.settings).write(
+                work, repeatable=True
+            )
         return set()

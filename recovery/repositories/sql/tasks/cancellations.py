@@ -13,7 +13,7 @@ from recovery.model.encoding.canonical import retried_task_id
 from recovery.model.messages import Actor, AuthContext
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.messages.keys import KeySql, blocked_tasks, key_name
-from recovery.repositories.sql.public import Units
+from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.repositories.sql.tasks.lookups import LookupSql
@@ -33,7 +33,7 @@ class DescendantRow(NumberedRow):
     ended_at: float | None
 
 
-def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
+def cancel_calls(units: UnitRunner, callers: Sequence[int], by: str | None) -> None:
     """Recursively cancel the open child tasks of workflows that have ended, using one transaction per batch."""
 
     def cancel(unit: Unit) -> list[int]:

@@ -33,7 +33,7 @@ def watch(driver: Any) -> None:
     global _thread
     _monitored[id(driver)] = driver, time.monotonic()
     if _thread is None:
-        thread = threading.Thread(target=_run_watchdog, name="recovery-silence", daemon=True)
+        thread = threading.Thread(target=_run_watchdog, name="recovery-watchdog", daemon=True)
         thread.start()
         _thread = thread
 
