@@ -33,8 +33,10 @@ class ReceiptRepository(RepositoryBase):
         Raises PayloadCollision if the id is already stored with a different payload.
         """
         apply = _wrap_schema_errors(apply)
-        return self._units.write(
-            lambda unit: EffectSql(unit).accept(reply_id, payload, apply), repeatable=True, by_index=False
+        units = self._units
+        by_index = apply is None and units.combines_statements()
+        return units.write(
+            lambda unit: EffectSql(unit).accept(reply_id, payload, apply), repeatable=True, by_index=by_index
         )
 
     def seen(self, reply_id: str) -> bool:

@@ -329,7 +329,9 @@ def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "4"))))
-def test_9_20_no_call_of_a_repository_grows(database_url, clock, seconds, plain_engine, seed):
+def test_9_20_no_call_of_a_repository_grows(database_url, clock, seconds, plain_engine, monkeypatch, seed):
+    if seed % 2:
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
     check_growth(database_url, seed, clock, seconds, plain_engine)
 
 

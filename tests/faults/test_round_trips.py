@@ -126,7 +126,7 @@ def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
             requests.append(relay.round_trips - before)
         Worker(queue, app).run(drain=True)
         engine.dispose()
-    assert min(requests) == 2 + 5  # The request has a BEGIN and a COMMIT anyway.
+    assert min(requests) == 2 + 4  # The request has a BEGIN and a COMMIT anyway.
     assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 8 + 1
 
 

@@ -11,6 +11,8 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Fenced, PayloadCollision
+from recovery.storage.settings import is_switched_on
+from tests.plugins.queues import REPOSITORIES_VARIABLE, through_repositories
 
 PATIENCE_SECONDS = 30
 A_MOMENT_SECONDS = 0.1
@@ -68,9 +70,12 @@ def rival(engine):
 
 
 @pytest.fixture
-def other(open_queue):
+def other(open_queue, request):
     """A second queue on the same database, with connections of its own."""
-    return open_queue()
+    queue = open_queue()
+    if is_switched_on(REPOSITORIES_VARIABLE):
+        through_repositories(queue, request.getfixturevalue("plain_engine"))
+    return queue
 
 
 @pytest.fixture

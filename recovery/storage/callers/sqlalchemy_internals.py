@@ -60,6 +60,12 @@ def has_begin_listener(connection: sa.Connection) -> bool:
     return bool(getattr(getattr(connection, "dispatch", None), "begin", True))
 
 
+def has_savepoint_listener(connection: sa.Connection) -> bool:
+    """Return whether the connection has a listener for the events of savepoints, or True if that is unknown."""
+    events = getattr(connection, "dispatch", None)
+    return any(getattr(events, name, True) for name in ("savepoint", "release_savepoint", "rollback_savepoint"))
+
+
 def listen_to_all_statements(listener: Callable[..., None]) -> None:
     """Add one of the library's own `before_cursor_execute` listeners to all engines. `is_unobserved` ignores it."""
     sa.event.listen(sa.Engine, "before_cursor_execute", listener)

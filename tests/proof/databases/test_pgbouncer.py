@@ -5,6 +5,7 @@ Needs PgBouncer, on Debian: apt-get install pgbouncer. Versions before 1.21 know
 
 from __future__ import annotations
 
+import asyncio
 import concurrent.futures
 import contextlib
 import threading
@@ -14,8 +15,11 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
 
-from recovery import App, CommitUnknown, Queue, Receiver, Unavailable, migrate
+from recovery import App, CommitUnknown, InboxRepository, Queue, Receiver, Settings, Unavailable, migrate
+from recovery.storage.log import warn_once
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -141,3 +145,49 @@ def test_9_22_server_settings_that_the_pooler_refuses_are_left_out(database_url,
     assert not charge.send().duplicate
     app.get_queue().engine.dispose()
     assert "The pooler refuses the search_path" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["session", "async session", "own connection"])
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_9_5_a_task_prepares_statements_only_without_a_pooler(database_url, pooled, kind, is_pooled):
+    url = sa.make_url(pooled(database_url) if is_pooled else database_url).set(drivername="postgresql+psycopg")
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    count = sa.text("SELECT count(*) FROM pg_prepared_statements")
+    app = App()
+
+    @app.task(name="session", session=sessionmaker(engine))
+    def with_session(session):
+        return max(session.scalar(count) for _ in range(10))
+
+    @app.task(name="async session", session=async_sessionmaker(create_async_engine(url, poolclass=sa.NullPool)))
+    async def with_async_session(session):
+        return max([await session.scalar(count) for _ in range(10)])
+
+    @app.task(name="own connection")
+    def with_connection():
+        with engine.begin() as connection:
+            return max(connection.scalar(count) for _ in range(10))
+
+    function = {"session": with_session, "async session": with_async_session}.get(kind, with_connection)
+    with Queue.open(url, principal="shop") as queue:
+        task_id = queue.send(function.message()).task_id
+        Worker(queue, app).run(drain=True)
+        assert queue.task(task_id).result == (0 if is_pooled else 1)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_9_5_an_application_that_prepares_statements_is_told_the_remedy(database_url, pooled, caplog, driver):
+    async def send(url, arguments):
+        warn_once.cache_clear()
+        caplog.clear()
+        engine = create_async_engine(url.replace("postgresql:", f"postgresql+{driver}:"), connect_args=arguments)
+        async with engine.begin() as connection:
+            for _ in range(2):
+                await connection.run_sync(lambda sync: InboxRepository(sync, Settings(principal="me")).send("q", {}))
+        await engine.dispose()
+        return caplog.messages
+
+    assert asyncio.run(send(database_url, {})) == []
+    (warning,) = asyncio.run(send(pooled(database_url), {}))
+    remedy = eval(warning[warning.index("{") : warning.index("}") + 1])
+    assert asyncio.run(send(pooled(database_url), remedy)) == []
