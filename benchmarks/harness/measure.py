@@ -24,6 +24,8 @@ TURNS = 5
 ROUNDS_MIN = 3
 """The spread of fewer rounds says too little about the noise."""
 COLUMNS = 80
+LABELS = {"loop": "Queue"}
+"""What people see instead of a name that programs rely on in the JSON."""
 
 R = TypeVar("R")
 
@@ -107,7 +109,7 @@ def cell(value: object) -> str:
         return f"{value:,.0f}" if value >= 100 or value.is_integer() else f"{value:.2f}"
     if value is None:
         return ""
-    return f"{value:,}" if isinstance(value, int) else str(value)
+    return f"{value:,}" if isinstance(value, int) else LABELS.get(str(value), str(value))
 
 
 def percentile_ms(seconds: Iterable[float], percent: float) -> float:

@@ -52,6 +52,8 @@ CONTENTION_NOTE = (
 )
 WORKER_COLOURS = {
     "loop": "#7fb0dc",
+    "TaskRepository": "#8e5bb5",
+    "real TaskRepository": "#8e5bb5",
     "recovery work": "#1f4e79",
     "SKIP LOCKED": "#2e8b57",
     "BEGIN IMMEDIATE": "#2e8b57",
@@ -62,6 +64,7 @@ WORKER_COLOURS = {
     "plain FOR UPDATE": "#c0392b",
     "real recovery work": "#1f4e79",
 }
+LOOPS = ("loop", "TaskRepository")
 LINES = {
     "callers": Lines(
         "call", "callers", "calls_per_second", "threads that call at the same time", "calls per second",
@@ -145,7 +148,7 @@ def _contention(figure: Figure, points: list[Point]) -> None:
     distant = [point for point in points if "round_trip_ms" in point]
     near = [point for point in points if point not in distant]
     # Large batches would dwarf the rest.
-    near = [point for point in near if point.get("worker", "loop") != "loop" or point["batch"] == 1] or near
+    near = [point for point in near if point.get("worker", "loop") not in LOOPS or point["batch"] == 1] or near
     rows = [(_distant_row, own) for own in _grouped(distant, "{database}").values()]
     rows += [(_near_row, own) for own in _grouped(near, "{database}").values()]
     heights = [3.8 if draw_row is _distant_row else 2.9 for draw_row, _ in rows]
@@ -185,7 +188,7 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
     for line, own in lines.items():
         shown = [point for point in own if column in point]
         positions = [counts.index(point["workers"]) for point in shown]
-        style = "o-" if "recovery" in line else "s--"
+        style = "s--" if line.startswith("plain") else "o-"
         colour = WORKER_COLOURS[own[0].get("worker", "loop")]
         axes.plot(positions, [point[column] for point in shown], style, color=colour, label=line, markersize=4)
     axes.set_title(CONTENTION[column], fontsize=10, fontweight="normal")
@@ -197,8 +200,8 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
 
 def _contention_line(point: Point) -> str:
     worker = point.get("worker", "loop")
-    if worker == "loop":
-        return "recovery, one task at a time" if point["batch"] == 1 else f"recovery, batches of {point['batch']}"
+    if worker in LOOPS:
+        return cell(worker) + (", one task at a time" if point["batch"] == 1 else f", batches of {point['batch']}")
     return f"{worker} --slots {point['batch']}" if worker == "recovery work" else f"plain SQL: {worker}"
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from recovery.model.exchange import Exchange, Exchanged
 from recovery.queue.runtime import DatabaseRuntime
 from recovery.storage.backends.sqlite import write_lock
+from recovery.storage.backends.sqlite.backend import BACKEND
 
 FILE_VARIABLE = "RECOVERY_BENCH_EXCHANGES"
 """Names the file to which the processes of `recovery work` append their exchanges."""
@@ -58,6 +59,7 @@ def as_lock_wait(take_lock: Callable[..., object]) -> Callable[..., None]:
 def time_write_lock() -> None:
     """From now on, count the library's waits in this process."""
     write_lock.lock = as_lock_wait(write_lock.lock)
+    BACKEND.lock_for_writing = as_lock_wait(BACKEND.lock_for_writing)  # type: ignore[method-assign]
 
 
 def record_exchanges(file: str) -> None:

@@ -51,7 +51,7 @@ def prepare_folder(folder: Path) -> None:
 
 
 def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion: str = "") -> None:
-    """Write NAME.json, NAME.png and NAME.md."""
+    """Write NAME.json, NAME.png and NAME.md. An opening section also gets a picture of its own."""
     *openings, main = sections
     document: dict[str, object] = {"scenario": main.name, "conditions": conditions, "points": main.points}
     if openings:
@@ -62,7 +62,10 @@ def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion:
         parts += [section.description.strip(), "" if openings else conclusion, table(section.rows)]
     page = "\n\n".join(filter(None, [*parts, conditions])) + "\n"
     rows = [row for section in sections for row in section.rows]
-    (folder / f"{main.name}.md").write_text(picture(folder, main.name, rows) + page, encoding="utf-8")
+    image = picture(folder, main.name, rows)
+    (folder / f"{main.name}.md").write_text(image + page, encoding="utf-8")
+    for section in openings if image else ():
+        picture(folder, section.name, section.rows)
 
 
 def picture(folder: Path, name: str, points: list[Point]) -> str:

@@ -24,14 +24,18 @@ from . import handlers, probes, server
 from .databases import Tables, store, unique_name
 from .measure import cpu_use, percentile_ms
 from .plain_sql import PlainSql
+from .repositories import RepositoryClient
 
 LOOP, WORK = "loop", "recovery work"
 """The two kinds of workers, as reports name them."""
+REPOSITORY = "TaskRepository"
+"""The name of a loop that uses the repository instead of `Queue`."""
 RESULT = {"ok": True}
 EMPTY_ANSWERS_MAX = 3
 START_SECONDS_MAX = 120
 
 R = TypeVar("R")
+Client = Queue | RepositoryClient | PlainSql
 
 
 class TasksWrong(Exception):
@@ -67,6 +71,7 @@ class Plan:
     """Whether `recovery work` records its exchanges."""
     uses_transactions: bool = False
     """Whether plain SQL sends BEGIN and COMMIT on PostgreSQL too."""
+    uses_repository: bool = False
 
 
 @dataclass(frozen=True)
@@ -146,11 +151,16 @@ def _remember(*shared: Any) -> None:
     _shared = shared
 
 
+def open_client(tables: Tables, plan: Plan) -> Queue | RepositoryClient:
+    """Open the API of `recovery` that the plan asks for."""
+    return RepositoryClient(tables, plan.threads) if plan.uses_repository else tables.queue()
+
+
 @cache
-def _opened(tables: Tables, plan: Plan) -> Sequence[Queue | PlainSql]:
+def _opened(tables: Tables, plan: Plan) -> Sequence[Client]:
     """What each thread claims from. It stays open until the process ends."""
     if plan.strategy is None:
-        return [tables.queue()] * plan.threads
+        return [open_client(tables, plan)] * plan.threads
     return [PlainSql(tables, plan.strategy, uses_transactions=plan.uses_transactions) for _ in range(plan.threads)]
 
 
@@ -177,7 +187,7 @@ def _work(number: int, barrier: Barrier, tables: Tables, plan: Plan) -> list[lis
 
 
 def drain(
-    queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str] = Plan.queues, handler_seconds: float = 0.0
+    queue: Client, owner: str, batch: int, queues: Sequence[str] = Plan.queues, handler_seconds: float = 0.0
 ) -> Iterator[Step]:
     """Claim and finish until nothing is left. One empty answer can mean that other workers hold locks just now."""
     empty_answers = 0
@@ -205,14 +215,14 @@ def _patiently(call: Callable[..., R], *arguments: object) -> R:
             continue
 
 
-def _claim(queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str]) -> Sequence[Any]:
+def _claim(queue: Client, owner: str, batch: int, queues: Sequence[str]) -> Sequence[Any]:
     if batch > 1:
         return queue.claim_batch(owner, batch, queues)
     claim = queue.claim(owner, queues)
     return [] if claim is None else [claim]
 
 
-def _finish(queue: Queue | PlainSql, claims: Sequence[Any], batch: int) -> None:
+def _finish(queue: Client, claims: Sequence[Any], batch: int) -> None:
     """Finish the claims. `check` finds what was refused, because the task is then not done or was claimed twice."""
     if batch > 1:
         queue.finish_batch([(claim, RESULT) for claim in claims])

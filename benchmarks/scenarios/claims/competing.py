@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from itertools import islice
 
@@ -11,7 +11,7 @@ from recovery.repositories.sql.tasks.bookmarks import BUSY_CLAIMS
 from ...harness import server
 from ...harness.commands import Command, recovery_work
 from ...harness.databases import Database, Tables, store, unique_name
-from ...harness.workers import LOOP, Loops, Plan, drain, loops
+from ...harness.workers import LOOP, Loops, Plan, drain, loops, open_client
 from ...torture.proxy import relaying
 
 TRIAL_CLAIMS = 20
@@ -65,9 +65,9 @@ def round_trips(kind: str, tables: Tables, plan: Plan) -> dict[str, float]:
     counted = COUNTED_CLAIMS * plan.batch
     with relaying(tables) as relay:
         if kind == LOOP:
-            with replace(tables, url=relay.url).queue() as queue:
+            with tables.queue() as queue, closing(open_client(replace(tables, url=relay.url), plan)) as client:
                 store(queue, uncounted + counted, unique_name())
-                steps = drain(queue, "counted", plan.batch, plan.queues)
+                steps = drain(client, "counted", plan.batch, plan.queues)
                 list(islice(steps, WARM_UP_CLAIMS))
                 before = relay.round_trips
                 list(islice(steps, COUNTED_CLAIMS))

@@ -1,8 +1,9 @@
 """More and more processes compete for the tasks of one queue, with no added delay and with handlers that do nothing.
 
-A `loop` calls `claim` and `finish` of `recovery`. `recovery work` is the real worker: its batch is its slots, and each
-of its claims also stores results. The other rows are ways to claim in plain SQL, as in the scenario `strategies`. They
-skip most of what a queue does, so compare them with each other.
+`Queue` and `TaskRepository` are loops over their `claim` and `finish`. The repository runs on an ordinary SQLAlchemy
+engine, with a transaction for each call. `recovery work` is the real worker: its batch is its slots, and each of its
+claims also stores results. The other rows are ways to claim in plain SQL, as in the scenario `strategies`. They skip
+most of what a queue does, so compare them with each other.
 
 Lock wait is a share of the time in transactions. Empty claims are those that got no task although one was waiting. The
 warm-up is not timed. The run fails if a task was lost or claimed twice.
@@ -14,9 +15,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from ...harness.databases import Database
-from ...harness.measure import Point, Sizes, say
+from ...harness.measure import Point, Sizes, cell, say
 from ...harness.plain_sql import strategies_of
-from ...harness.workers import LOOP, WORK, Plan
+from ...harness.workers import LOOP, REPOSITORY, WORK, Plan
 from .competing import compete, round_trips
 from .verdict import conclusion  # noqa: F401 - the report ends with `conclusion`
 
@@ -34,17 +35,19 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     rows = [(LOOP, batch, SINGLE_SCALE if batch == 1 else BATCH_SCALE) for batch in sizes.batches]
     rows += [(WORK, slots, min(slots, 2)) for slots in sizes.slots]
     rows += [(strategy, 1, SINGLE_SCALE) for strategy in strategies_of(database)]
+    rows += [(REPOSITORY, batch, scale) for worker, batch, scale in rows if worker == LOOP]
     for worker, batch, scale in rows:
-        kind, strategy = (worker, None) if worker in (LOOP, WORK) else (LOOP, worker)
-        plan = Plan(
-            1, batch, sizes.threads if kind == LOOP else 1, sizes.payload_bytes, strategy=strategy, times_claims=True
-        )
-        counted, tasks = {}, max(2, round(sizes.tasks * scale))
+        kind = WORK if worker == WORK else LOOP
+        strategy = worker if worker in strategies_of(database) else None
+        plan = Plan(1, batch, sizes.threads if kind == LOOP else 1, sizes.payload_bytes, times_claims=True)
+        plan = replace(plan, strategy=strategy, uses_repository=worker == REPOSITORY)
+        tasks = max(2, round(sizes.tasks * scale))
+        counted = {}
         if not database.is_sqlite and strategy is None:
             with database.new_tables() as tables:
                 counted = round_trips(kind, tables, plan)
         for processes in sizes.processes:
             figures = compete(database, kind, replace(plan, processes=processes), tasks, sizes.seconds) | counted
             workers, rate = processes * plan.threads, figures["tasks_per_second"]
-            say(f"{database.name}, {workers} x {worker}, batch {batch}: {rate:,.0f} tasks/s")
+            say(f"{database.name}, {workers} x {cell(worker)}, batch {batch}: {rate:,.0f} tasks/s")
             yield {"database": database.name, "worker": worker, "workers": workers, "batch": batch, **figures}

@@ -3,8 +3,9 @@
 The distance and the work are simulated: a proxy holds back each round trip for 5 ms, and each handler waits 20 ms.
 "Round trip" is the time that `SELECT 1` really took through the proxy during the run. It grows if the machine is busy.
 
-A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another. `recovery work`
-has as many slots, in up to 4 processes. "Spread" is the gap between the fastest and the slowest round.
+A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another.
+`TaskRepository` does the same on an ordinary SQLAlchemy engine. `recovery work` has as many slots, in up to 4
+processes. "Spread" is the gap between the fastest and the slowest round.
 """
 
 from __future__ import annotations
@@ -23,8 +24,11 @@ from .competing import started, warm_up
 SKIPPING = "plain SKIP LOCKED"
 WAITING = "plain FOR UPDATE"
 REAL = "real recovery work"
+REPOSITORY = "real TaskRepository"
 """The names differ from those in `contention`, so that no program mistakes these rows for those."""
 STRATEGIES = {SKIPPING: "SKIP LOCKED", WAITING: "FOR UPDATE", REAL: None}
+"""The rows that the verdict compares."""
+ROWS = (*STRATEGIES, REPOSITORY)
 DELAY_SECONDS = 0.005
 PLAIN_ROUND_TRIPS = 6
 """BEGIN, a statement and COMMIT, for the claim and for the finish."""
@@ -53,10 +57,10 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 
     for turn, workers in enumerate(worker_counts(), sizes.round):
         # The order changes, so that a machine that slows down favours no row.
-        names = list(STRATEGIES)[:: -1 if turn % 2 else 1]
+        names = ROWS[:: -1 if turn % 2 else 1]
         points = {name: _measure(database, name, workers, sizes) for name in names}
         measured += points.values()
-        yield from (points[name] for name in STRATEGIES)
+        yield from (points[name] for name in ROWS)
 
 
 def judged_count(points: Sequence[Point]) -> int:
@@ -83,6 +87,8 @@ def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point
     plan = Plan(processes, 1, payload_bytes=sizes.payload_bytes, handler="wait")
     if name == REAL:
         plan = replace(plan, batch=workers // processes, times_claims=True)
+    elif name == REPOSITORY:
+        plan = replace(plan, threads=workers // processes, uses_repository=True)
     else:
         plan = replace(plan, threads=workers // processes, strategy=STRATEGIES[name], uses_transactions=True)
     with (

@@ -1,0 +1,34 @@
+"""Estimates of how long a run takes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from .databases import Database
+from .measure import Sizes
+
+ROUND_SECONDS = {
+    "contention": (60, 240),
+    "distant": (0, 120),
+    "example": (20, 180),
+    "fleet": (0, 300),
+    "peers": (90, 180),
+    "shapes": (90, 180),
+}
+"""Roughly how long one round with the usual sizes takes on two cores: on SQLite, and on PostgreSQL."""
+OTHER_SECONDS = (30, 30)
+
+
+def round_seconds(scenario: str, databases: Sequence[Database], sizes: Sizes) -> float:
+    """Estimate one round of a scenario on all databases."""
+    if scenario == "steady":
+        return 60 * sizes.minutes * len(databases)
+    sqlite, postgresql = ROUND_SECONDS.get(scenario, OTHER_SECONDS)
+    scale = sizes.seconds or sizes.tasks / Sizes.tasks
+    # About half of the usual time goes into starting processes, however many tasks there are.
+    return sum(sqlite if database.is_sqlite else postgresql for database in databases) * (1 + scale) / 2
+
+
+def in_words(seconds: float) -> str:
+    """Return a duration with no more precision than an estimate has."""
+    return "a minute or less" if seconds < 90 else f"about {seconds / 60:.0f} minutes"
