@@ -56,11 +56,13 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
             yield from [judged_count(measured)] * (ROUNDS_MIN - 1)
 
     for turn, workers in enumerate(worker_counts(), sizes.round):
+        is_repeat = any(point["workers"] == workers for point in measured)
+        rows = tuple(STRATEGIES) if is_repeat else ROWS
         # The order changes, so that a machine that slows down favours no row.
-        names = ROWS[:: -1 if turn % 2 else 1]
+        names = rows[:: -1 if turn % 2 else 1]
         points = {name: _measure(database, name, workers, sizes) for name in names}
         measured += points.values()
-        yield from (points[name] for name in ROWS)
+        yield from (points[name] for name in rows)
 
 
 def judged_count(points: Sequence[Point]) -> int:
