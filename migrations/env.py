@@ -1,7 +1,7 @@
 """For Alembic's own command in a checkout. `recovery migrate` runs the revisions without this file.
 
 The URL comes from `-x url=…`, else RECOVERY_URL, else `sqlalchemy.url`. Without any, it is the default file.
-`-x prefix=…` and `-x schema=…` say where the tables are.
+`-x prefix=…` and `-x schema=…` say where the tables are. `-x discard=true` lets a downgrade delete data.
 """
 
 from __future__ import annotations
@@ -13,20 +13,19 @@ from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
-from alembic import command, context
+from alembic import context
 from alembic.runtime.migration import MigrationContext
 from alembic.util import CommandError
 
 from recovery.storage import schema
 from recovery.storage.backends import backend_of_url, parse_url
 from recovery.storage.backends.postgresql.migrations import exclusively
-from recovery.storage.migrate import tables_for, upgrade
+from recovery.storage.migrate import has_discard_argument, tables_for, upgrade
 from recovery.storage.settings import url_in_environment, url_or_default
 from recovery.storage.upgrades import revisions
+from recovery.storage.upgrades.downgrade_checks import BASE, DowngradeRefused
 from recovery.storage.urls import without_secrets
 
-if getattr(context.config.cmd_opts, "cmd", [None])[0] is command.downgrade:
-    raise CommandError("There is no downgrade. Restore a backup instead.")
 extra = context.get_x_argument(as_dictionary=True)
 requested_url = extra.get("url")
 if requested_url is None and not url_in_environment():
@@ -39,6 +38,9 @@ metadata = schema.tables(tables.prefix).metadata  # Without a schema: `exclusive
 def run(connection: sa.Connection | None) -> bool:
     """Run Alembic's command in the transaction that is open, or print its statements. Return whether it upgrades."""
     migration = context.get_context()
+    if migration.opts["fn"].__name__ == "downgrade":
+        downgrade(migration, connection)
+        return False
     # Commands such as `alembic current` come here too, and must change nothing.
     if migration.opts["fn"].__name__ != "upgrade":
         context.run_migrations()
@@ -46,6 +48,20 @@ def run(connection: sa.Connection | None) -> bool:
     start = revisions.start_of(connection, tables, migration.get_current_revision())
     revisions.run(migration, context.script, tables, start, schema.VERSION, partial(print, file=sys.stderr))
     return True
+
+
+def downgrade(migration: MigrationContext, connection: sa.Connection | None) -> None:
+    """Run Alembic's downgrade with the checks and locks of `recovery migrate --down-to`."""
+    if not (steps := migration.opts["fn"](migration.get_current_heads(), migration)):
+        return
+    start = revisions.start_of(connection, tables, steps[0].revision.revision)
+    target = steps[-1].revision.down_revision or BASE
+    discard = has_discard_argument(migration)
+    try:
+        revisions.run_downgrade(migration, context.script, tables, str(start), target, discard=discard)
+    except DowngradeRefused as refusal:
+        hint = " To go ahead, add: -x discard=true" if refusal.needs_discard else ""
+        raise CommandError(f"{refusal} Nothing was changed.{hint}") from None
 
 
 def is_compared(_object: Any, name: str | None, kind: str, *_: Any) -> bool:

@@ -4,6 +4,7 @@
 # Older processes go on if it only adds tables, indexes, and columns that may be empty or have a default.
 # Otherwise keep them out: UPDATE {prefix}recovery_version SET oldest_usable = (the oldest revision that still works).
 # Use only `op`, name no schema, and read no rows on PostgreSQL: there, the printed SQL says which tables to lock.
+# A downgrade is refused if what it drops holds data, unless that is in BOOKKEEPING, in downgrade_checks.py.
 
 from __future__ import annotations
 
@@ -20,4 +21,5 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    ${downgrades if downgrades else "raise NotImplementedError"}

@@ -41,8 +41,10 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    """Downgrades are not supported: restore a backup instead."""
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    """Drop the tables."""
+    prefix = op.get_context().opts["table_prefix"]
+    for name in ("inbox", "tasks", "outbox", "journal", "receipts", "checkpoints", "pauses", "tokens", "workers"):
+        op.drop_table(f"{prefix}{name}")
 
 
 def inbox() -> list[Any]:

@@ -19,4 +19,6 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_column(f"{prefix}recovery_version", "oldest_usable")
+    op.drop_column(f"{prefix}journal", "kind")

@@ -20,4 +20,7 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_index(f"ix_{prefix}tasks_isolated")
+    op.drop_column(f"{prefix}workers", "pauses")
+    op.drop_column(f"{prefix}tasks", "isolated_at")

@@ -19,4 +19,7 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_index(f"ix_{prefix}outbox_failing")
+    op.drop_index(f"ix_{prefix}outbox_settled")
+    op.drop_index(f"ix_{prefix}tasks_bad_ends")

@@ -39,7 +39,7 @@ def upgrade() -> None:
     prefix = op.get_context().opts["table_prefix"]
     tasks = f"{prefix}tasks"
     if op.get_context().dialect.name == "sqlite":
-        rebuild(tasks)
+        rebuild(tasks, {WAS_KNOWN: with_or(IS_KNOWN), HAS_ENDED: with_or(HAS_ENDED)})
     else:
         check = f"CONSTRAINT ck_{tasks}_state"
         op.execute(f"ALTER TABLE {tasks} DROP {check}, ADD {check} CHECK ({IS_KNOWN})")
@@ -59,10 +59,12 @@ def upgrade() -> None:
     )
 
 
-def rebuild(tasks: str) -> None:
+def rebuild(tasks: str, new_conditions: dict[str, str]) -> None:
     """SQLite cannot change a check. The new table gets the old name, so views and foreign keys stay as they are."""
     create, *others = printed_definitions(tasks) if op.get_context().as_sql else stored_definitions(tasks)
-    columns = create[create.index("(") :].replace(WAS_KNOWN, with_or(IS_KNOWN)).replace(HAS_ENDED, with_or(HAS_ENDED))
+    columns = create[create.index("(") :]
+    for old, new in new_conditions.items():
+        columns = columns.replace(old, new)
     for statement in (
         f"CREATE TABLE {tasks}_0007 {columns}",
         f"INSERT INTO {tasks}_0007 SELECT * FROM {tasks}",
@@ -100,4 +102,14 @@ def printed_definitions(tasks: str) -> list[str]:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    tasks = f"{prefix}tasks"
+    op.drop_table(f"{prefix}task_steps")
+    op.drop_index(f"ix_{tasks}_open_calls")
+    op.drop_index(f"ix_{tasks}_parked")
+    op.drop_column(tasks, "caller")
+    if op.get_context().dialect.name == "sqlite":
+        rebuild(tasks, {with_or(IS_KNOWN): WAS_KNOWN, with_or(HAS_ENDED): HAS_ENDED})
+    else:
+        check = f"CONSTRAINT ck_{tasks}_state"
+        op.execute(f"ALTER TABLE {tasks} DROP {check}, ADD {check} CHECK ({WAS_KNOWN})")

@@ -30,4 +30,8 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_table(f"{prefix}task_keys")
+    op.drop_index(f"ix_{prefix}tasks_blocked")
+    op.drop_column(f"{prefix}tasks", "key_taken_at")
+    op.drop_column(f"{prefix}tasks", "key")

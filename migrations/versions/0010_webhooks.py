@@ -42,4 +42,9 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_table(f"{prefix}recovery_webhook_refusals")
+    op.drop_table(f"{prefix}recovery_webhook_digests")
+    op.drop_table(f"{prefix}recovery_webhooks")
+    op.drop_column(f"{prefix}tokens", "rate_used_at")
+    op.drop_column(f"{prefix}tokens", "rate_used")

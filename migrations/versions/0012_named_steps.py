@@ -20,4 +20,8 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_index(f"ix_{prefix}journal_warnings")
+    op.drop_column(f"{prefix}task_steps", "taken_at")
+    op.drop_column(f"{prefix}task_steps", "arguments")
+    op.drop_column(f"{prefix}task_steps", "name")

@@ -46,4 +46,5 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_table(f"{prefix}question_notices")

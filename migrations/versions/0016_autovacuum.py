@@ -21,6 +21,17 @@ BEGIN
             autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 5000, vacuum_index_cleanup = on
         ); END IF; END $$"""
 """No line ends with a semicolon: some tools split the output of `migrate --sql` there."""
+RESET = """DO $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_class WHERE oid = CAST('{table}' AS regclass) AND reloptions @> ARRAY[
+            'autovacuum_vacuum_scale_factor=0.01', 'autovacuum_vacuum_threshold=5000', 'vacuum_index_cleanup=on'
+        ]
+    ) THEN
+        ALTER TABLE {table} RESET (
+            autovacuum_vacuum_scale_factor, autovacuum_vacuum_threshold, vacuum_index_cleanup
+        ); END IF; END $$"""
+"""Settings that somebody has changed since the upgrade are kept."""
 
 
 def upgrade() -> None:
@@ -31,4 +42,7 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    context = op.get_context()
+    if context.dialect.name == "postgresql":
+        for name in ("tasks", "outbox"):
+            op.execute(RESET.format(table=context.opts["table_prefix"] + name))

@@ -25,4 +25,6 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_table(f"{prefix}task_schedule_states")
+    op.drop_column(f"{prefix}task_schedules", "declared_at")

@@ -16,4 +16,6 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_column(f"{prefix}task_steps", "forgotten_cleanups")
+    op.drop_column(f"{prefix}task_steps", "is_cleanup")

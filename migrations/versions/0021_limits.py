@@ -33,4 +33,7 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    op.drop_table(f"{prefix}task_slots")
+    op.drop_table(f"{prefix}task_limits")
+    op.drop_column(f"{prefix}workers", "limits_seen_at")

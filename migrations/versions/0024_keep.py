@@ -48,4 +48,13 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")
+    prefix = op.get_context().opts["table_prefix"]
+    # Without its next time, a schedule with an interval would never fire again.
+    op.execute(f"DELETE FROM {prefix}task_schedules WHERE interval_next_at IS NOT NULL")
+    op.drop_table(f"{prefix}task_deleted_runs")
+    op.drop_table(f"{prefix}task_deletions")
+    op.drop_column(f"{prefix}task_schedules", "interval_next_at")
+    op.drop_column(f"{prefix}task_schedules", "keep")
+    op.drop_column(f"{prefix}tasks", "first_due_at")
+    op.drop_column(f"{prefix}tasks", "keep")
+    op.drop_column(f"{prefix}inbox", "carried")

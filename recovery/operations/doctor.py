@@ -143,6 +143,26 @@ def _check_postgresql(connection: sa.Connection, settings: Settings) -> Iterator
     for name in connection.execute(invalid, {"names": names, "schema": schema}).scalars():
         qualified = f"{connection.dialect.identifier_preparer.quote_schema(schema)}.{name}" if schema else name
         yield Finding("error", f"The index {name} is not valid, and is not used.", f"REINDEX INDEX {qualified};")
+    yield from _check_sequence(connection, settings.tables.inbox)
+
+
+def _check_sequence(connection: sa.Connection, inbox: sa.Table) -> Iterator[Finding]:
+    table = connection.dialect.identifier_preparer.format_table(inbox)
+    sequence = connection.scalar(sa.select(sa.func.pg_get_serial_sequence(table, "number")))
+    highest = connection.scalar(sa.select(sa.func.max(inbox.c.number)))
+    if sequence is None or highest is None:
+        return
+    repair = f"SELECT setval('{sequence}', max(number)) FROM {table};"
+    if connection.scalar(sa.select(sa.func.has_sequence_privilege(sequence, "SELECT"))):
+        last = connection.exec_driver_sql(f"SELECT last_value - CAST(NOT is_called AS int) FROM {sequence}").scalar()
+    elif connection.scalar(sa.select(sa.func.has_sequence_privilege(sequence, "USAGE"))):
+        last = connection.scalar(sa.select(sa.func.pg_sequence_last_value(sa.func.to_regclass(sequence))))
+    else:
+        return  # This role cannot send either.
+    if last is None:
+        yield Finding("warning", f"The sequence {sequence} was reset, and may be behind its table.", repair)
+    elif last < highest:
+        yield Finding("error", f"The sequence {sequence} is behind its table, which makes sends fail.", repair)
 
 
 def _check_calls(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:

@@ -1,6 +1,8 @@
 """An application's own Alembic beside the tables of recovery, and in charge of them (9.13)."""
 
 import io
+import sys
+from argparse import Namespace
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,7 @@ from recovery import (
 )
 from recovery.storage.schema import VERSION
 from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.proof.environments import run
 from tests.upgrade import samples
 from tests.upgrade.catalogs import catalog_of
 from tests.upgrade.engines import ENGINES, each, plain_engine, table_names
@@ -44,7 +47,7 @@ if context.is_offline_mode():
     context.configure(url=given["engine"].url, literal_binds=True, **options)
     run()
 else:
-    with given["engine"].connect() as connection:
+    with given.get("connection", given.get("engine")).connect() as connection:
         context.configure(connection=connection, **options)
         run()
 """
@@ -119,7 +122,7 @@ def test_9_13_the_filter_with_include_schemas(empty_url, tmp_path):
 @pytest.mark.slow
 @each(ENGINES)
 def test_9_13_one_history(empty_url, tmp_path, driver, options):
-    """`check` notices the missing tables, autogenerate writes the call, and a downgrade leaves them."""
+    """`check` notices the missing tables, autogenerate writes the call, and a downgrade keeps their tasks."""
     where = {"schema": "jobs", "table_prefix": "q_"}
     engine = plain_engine(empty_url, driver, **options)
     application = Application(tmp_path, engine, lambda: alembic_autogenerate(**where), include_schemas=True)
@@ -279,3 +282,93 @@ def test_9_13_a_call_may_compute_its_prefix(empty_url, tmp_path, arguments):
     application.write('PREFIX = "q_"', f'recovery.alembic_upgrade("{VERSION}", {arguments})')
     application.upgrade()
     application.check()
+
+
+@pytest.mark.slow
+def test_9_13_the_generated_downgrade_deletes_tasks_only_on_request(empty_url, tmp_path, caplog):
+    application = Application(tmp_path, plain_engine(empty_url), alembic_autogenerate)
+    sa.Table("orders", application.metadata, sa.Column("id", sa.Integer))
+    assert f'alembic_downgrade("base", from_revision="{VERSION}")' in application.autogenerate().read_text()
+    application.upgrade()
+    with Queue.open(empty_url, principal="me") as queue:
+        queue.send("default", {})
+        command.downgrade(application.config, "base")
+        assert queue.count_tasks() == 1
+    assert "orders" not in table_names(empty_url)
+    assert "discard=True" in caplog.text
+    assert "-x discard=true" in caplog.text
+    application.upgrade()
+    application.config.cmd_opts = Namespace(x=["discard=true"])
+    command.downgrade(application.config, "base")
+    assert table_names(empty_url) == ["alembic_version"]
+
+
+@pytest.mark.release(part="versions")
+@pytest.mark.filterwarnings("ignore:autogenerate skipping")
+def test_9_13_a_generated_history_passes_pytest_alembic(new_database, tmp_path, monkeypatch, pytestconfig):
+    # It is installed apart, because its plugin would take part in collecting this project's own tests.
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "--no-deps",
+        "--target",
+        tmp_path / "lib",
+        "pytest-alembic>=0.12",
+        cwd=tmp_path,
+    )
+    monkeypatch.syspath_prepend(tmp_path / "lib")
+    pytestconfig.addinivalue_line("markers", "alembic")
+    import pytest_alembic
+    from pytest_alembic.tests import default, experimental
+
+    application = Application(tmp_path, plain_engine(new_database()), alembic_autogenerate)
+    sa.Table("orders", application.metadata, sa.Column("id", sa.Integer))
+    with monkeypatch.context() as earlier:
+        earlier.setattr("recovery.storage.upgrades.autogenerate.VERSION", "0016")
+        application.autogenerate()
+    application.upgrade()
+    assert 'alembic_downgrade("0016"' in application.autogenerate().read_text()
+    config = pytest_alembic.Config(alembic_config=application.config)
+    for check in (
+        default.test_single_head_revision,
+        default.test_upgrade,
+        default.test_model_definitions_match_ddl,
+        default.test_up_down_consistency,
+        experimental.test_downgrade_leaves_no_trace,
+    ):
+        with pytest_alembic.runner(config, plain_engine(new_database())) as runner:
+            check(runner)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "sender",
+    [
+        'recovery.InboxRepository(op.get_bind(), recovery.Settings(principal="me"))',
+        'recovery.Queue.open(op.get_bind().engine.url, lazy=True, principal="me").on(op.get_bind())',
+        'recovery.App(url=op.get_bind().engine.url, principal="me").task(lambda a, b: 1, name="f").on(op.get_bind())',
+    ],
+    ids=["repository", "queue", "function"],
+)
+def test_9_13_an_old_revision_can_send_to_tables_of_the_same_run(empty_url, tmp_path, sender):
+    """Also when a test suite runs the history again with the same engine."""
+    application = Application(tmp_path, plain_engine(empty_url))
+    application.write('recovery.alembic_upgrade("0023")')
+    application.upgrade()
+    application.write(f'{sender}.send("backfill", {{}})')
+    with pytest.raises(SchemaMismatch, match="revision 0023"):
+        application.upgrade()
+    for _ in range(2):
+        samples.run_script(empty_url, "".join(f"DROP TABLE {name};" for name in table_names(empty_url)))
+        application.upgrade()
+        with Queue.open(empty_url) as queue:
+            assert queue.count_tasks() == 1
+
+
+@pytest.mark.slow
+def test_9_13_autogenerate_warns_of_newer_tables(database_url, tmp_path, caplog):
+    samples.run_script(database_url, "UPDATE recovery_version SET version_num = '9999'")
+    Application(tmp_path, plain_engine(database_url), alembic_autogenerate).autogenerate()
+    assert caplog.text.count("may propose to drop") == 1

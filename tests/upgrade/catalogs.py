@@ -13,7 +13,8 @@ COLUMNS = """
         a.attcollation::regcollation::text, pg_get_expr(d.adbin, d.adrelid)
     FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
         LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum
-    WHERE c.relnamespace = 'public'::regnamespace AND a.attnum > 0 AND c.relkind = 'r' ORDER BY 1, 2
+    WHERE c.relnamespace = 'public'::regnamespace AND a.attnum > 0 AND NOT a.attisdropped AND c.relkind = 'r'
+    ORDER BY 1, 2
 """
 # PostgreSQL 18 also lists each NOT NULL here, under a name that it makes up. COLUMNS has them.
 CONSTRAINTS = """

@@ -1,9 +1,12 @@
 """An application's own engines, with each supported driver."""
 
 import sys
+from contextlib import contextmanager
 
 import pytest
 import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 
 ENGINES = [
     ("sqlite", "sqlite", {}),
@@ -34,3 +37,10 @@ def run(engine, *statements):
     with engine.begin() as connection:
         for statement in statements:
             connection.exec_driver_sql(statement)
+
+
+@contextmanager
+def in_revision(url):
+    """Run the block as Alembic runs one of the application's revisions, and commit."""
+    with plain_engine(url).begin() as connection, Operations.context(MigrationContext.configure(connection)):
+        yield connection

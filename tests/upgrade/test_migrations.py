@@ -118,11 +118,23 @@ def test_9_13_alembic_names_the_database_that_it_chooses(checkout, tmp_path, cho
 
 
 @pytest.mark.slow
-def test_9_13_alembic_names_database_url_and_refuses_a_downgrade_in_one_line(checkout):
+def test_9_13_alembic_names_database_url(checkout):
     assert 'alembic -x url="$DATABASE_URL"' in checkout("upgrade", "head", DATABASE_URL="sqlite:///shop.db").stderr
-    refused = checkout("downgrade", "-1")
+
+
+@pytest.mark.slow
+def test_9_24_alembic_downgrades_in_a_checkout(checkout, engine, empty_url):
+    migrate(empty_url)
+    with Queue.open(empty_url, principal="me") as queue:
+        queue.send("default", {})
+    assert checkout("downgrade", "-1", RECOVERY_URL=empty_url).returncode == 0
+    with pytest.raises(SchemaMismatch, match=f"revision {int(VERSION) - 1:04}"):
+        Queue.open(empty_url)
+    refused = checkout("downgrade", "base", RECOVERY_URL=empty_url)
     assert refused.returncode
-    assert (refused.stdout + refused.stderr).strip() == "FAILED: There is no downgrade. Restore a backup instead."
+    assert re.search(r"inbox, tasks.*-x\s+discard=true", refused.stdout, re.DOTALL)
+    assert checkout("-x", "discard=true", "downgrade", "base", RECOVERY_URL=empty_url).returncode == 0
+    assert catalog(engine) == []
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ def handler(payload):
 """
 
 
-@pytest.fixture(params=["97339b4", "9c4868f", "f020d79"])
+@pytest.fixture(params=["97339b4", "9c4868f", "f020d79", "168c4cd"])
 def commands(request, tmp_path, empty_url):
     """The commands of both releases. Python prefers the package in the folder where it runs."""
     old, new = (Command(tmp_path / name, empty_url) for name in ("old", "new"))
@@ -56,3 +56,15 @@ def test_9_2_released_workers_run_through_the_upgrade(commands, tmp_path):
     for worker in workers:
         worker.terminate()
         assert old.end(worker).code == 0
+
+
+@pytest.mark.parametrize("commands", ["97fd088", "f020d79"], indirect=True)
+def test_9_1_a_deploy_is_rolled_back_without_touching_the_tables(commands):
+    old, _ = commands
+    migrate(old.url)
+    with Queue.open(old.url, principal="me") as queue:
+        task_id = queue.send("default", {"n": 1}).task_id
+        assert old.end(old.start("migrate")).code == 0
+        assert old.end(old.start("work", "--handler", "shop:handler", "--drain")).code == 0
+        assert queue.task(task_id).result.startswith(str(old.folder))
+    migrate(old.url, report=pytest.fail)

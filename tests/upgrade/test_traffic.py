@@ -13,13 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from recovery import Busy, migrate
+from recovery import Busy, alembic_upgrade, migrate
 from recovery.storage.migrate import migration_sql
 from recovery.storage.schema import VERSION
 from tests.plugins.commands import PATIENCE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.upgrade import samples
-from tests.upgrade.engines import plain_engine
+from tests.upgrade.engines import in_revision, plain_engine
 
 pytestmark = only_postgresql
 INTO_INBOX = (
@@ -33,7 +33,7 @@ INTO_TASKS = (
 SEND = (INTO_INBOX, INTO_TASKS)
 CLAIM = ("SELECT FROM tasks LIMIT 1 FOR UPDATE SKIP LOCKED", "SELECT FROM inbox, checkpoints LIMIT 1")
 FINISH = ("SELECT FROM inbox, tasks LIMIT 1", "DELETE FROM outbox USING journal WHERE false")
-DELIVER = ("SELECT FROM outbox FOR UPDATE SKIP LOCKED", "SELECT FROM inbox, tasks LIMIT 1")
+DELIVER = ("UPDATE outbox SET attempts = 1", "SELECT FROM inbox, tasks LIMIT 1")
 
 
 @pytest.fixture
@@ -94,6 +94,40 @@ def test_9_1_tables_that_no_revision_changes_stay_free(empty_url):
     with psycopg.connect(empty_url) as receiver:
         receiver.execute("DELETE FROM receipts")
         assert migrate(empty_url) == VERSION
+
+
+@pytest.mark.slow
+def test_9_1_a_new_index_does_not_wait_for_a_backup(empty_url):
+    create(empty_url, "0024")
+    with psycopg.connect(empty_url) as backup:
+        backup.execute("SELECT FROM inbox, tasks, outbox, journal, recovery_version")
+        assert migrate(empty_url) == VERSION
+
+
+@pytest.mark.slow
+def test_9_1_a_later_call_gets_its_stronger_lock_beside_a_worker(empty_url, pool):
+    """Revision 0006 only adds indexes, and 0007 alters the tasks."""
+    create(empty_url, "0005")
+    with psycopg.connect(empty_url) as worker:
+        with in_revision(empty_url):
+            alembic_upgrade("0006")
+            claim = pool.submit(worker.execute, f"{CLAIM[0]}; UPDATE tasks SET attempts = 1")
+            wait_for_waiters(empty_url, 1)
+            alembic_upgrade("0007")
+        claim.result(PATIENCE_SECONDS)
+
+
+@pytest.mark.slow
+def test_9_1_a_waiting_upgrade_names_the_blocking_session(empty_url, caplog, monkeypatch):
+    monkeypatch.setattr("recovery.storage.backends.postgresql.migrations.WAIT_SECONDS", 0.1)
+    create(empty_url, "0023")
+    with psycopg.connect(empty_url, application_name="report") as report:
+        report.execute("SELECT 'secret' FROM tasks")
+        session = rf"pid {report.info.backend_pid} \(application 'report', transaction \d+ s old\)"
+        with pytest.raises(Busy, match=session), in_revision(empty_url):
+            alembic_upgrade(VERSION)
+    assert re.search(session, caplog.text)
+    assert "secret" not in caplog.text
 
 
 def repeat(url, transactions, has_begun, stop):

@@ -5,21 +5,27 @@ from __future__ import annotations
 import ast
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.storage import backends
-from recovery.storage.database import stored_revision
+from recovery.storage.database import is_unreadable, stored_revision
+from recovery.storage.log import logger
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings
 from recovery.storage.upgrades import release_905cba8
+from recovery.storage.upgrades.downgrade_checks import BASE
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
 
+NEWER_TABLES: Final = (
+    "Warning: The tables of recovery have revision %s, from a newer release. Autogenerate may propose to drop those "
+    "that this release does not know. Remove such lines from the new script, or upgrade recovery."
+)
 IncludeName = Callable[[str | None, Any, Any], bool]
 
 
@@ -48,7 +54,7 @@ def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -
     """Let your Alembic keep recovery's tables up to date. Call this in `env.py`, after `context.configure(…)`.
 
     `alembic check` then fails if the tables are missing or out of date, or if none of your revisions upgrades them to
-    this release. In these cases, `--autogenerate` writes a call to `alembic_upgrade`.
+    this release. In these cases, `--autogenerate` writes calls to `alembic_upgrade` and `alembic_downgrade`.
 
     You do not need `alembic_filter` as well. Your own `include_name` and `process_revision_directives` keep working.
     """
@@ -76,16 +82,20 @@ def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -
 
 
 def _add_call(migration: MigrationContext, tables: Tables, script: Any, arguments: dict[str, str | None]) -> None:
-    from recovery.storage.upgrades.alembic_operation import UpgradeRecoveryTables
+    from recovery.storage.upgrades.alembic_operation import MigrateRecoveryTables
 
     assert migration.connection is not None
+    in_scripts = _highest_revision_in_scripts(migration, tables)
     # A developer's database may be ahead of the scripts, after `recovery migrate` or after a script was deleted.
-    reached = min(stored_revision(migration.connection, tables) or "", _highest_revision_in_scripts(migration, tables))
+    reached = min(stored_revision(migration.connection, tables) or "", in_scripts)
+    # Each call comes last, because an application statement that waits for a lock while recovery's tables are locked
+    # could deadlock.
     if reached < VERSION:
-        # No downgrade is generated, so a downgrade keeps the tables. The call comes last, because an application
-        # statement that waits for a lock while recovery's tables are locked could deadlock.
-        call = UpgradeRecoveryTables(VERSION, arguments | {"from_revision": reached or None})
+        call = MigrateRecoveryTables("upgrade", VERSION, arguments | {"from_revision": reached or None})
         script.upgrade_ops_list[-1].ops.append(call)
+    if in_scripts < VERSION:
+        call = MigrateRecoveryTables("downgrade", in_scripts or BASE, arguments | {"from_revision": VERSION})
+        script.downgrade_ops_list[-1].ops.append(call)
 
 
 def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) -> str:
@@ -130,7 +140,7 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
     default = migration.dialect.default_schema_name
     for metadata in (target,) if isinstance(target, sa.MetaData) else target:
         for table in metadata.tables.values():
-            if table.name in _names(tables) and (table.schema or default) == (tables.schema or default):
+            if table.name in tables.names() and (table.schema or default) == (tables.schema or default):
                 raise Misconfigured(
                     f"Your table {table.name} has a name that recovery needs. Give recovery a table_prefix or, on "
                     "PostgreSQL, a schema."
@@ -140,7 +150,7 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
 def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     """Return whether a table belongs to recovery rather than to the application."""
     is_former = name in [tables.prefix + former for former in release_905cba8.DROPPED]
-    if name not in _names(tables) and not is_former:
+    if name not in tables.names() and not is_former:
         return False
     migration = _running_context()
     if migration is None or migration.connection is None:
@@ -148,11 +158,15 @@ def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     # A table with one of recovery's names belongs to the application if its schema has no version table.
     if not sa.inspect(migration.connection).has_table(tables.version.name, schema):
         return False
+    if name == tables.version.name:
+        _warn_if_newer(migration.connection, tables.version.name, schema)
     return not is_former or release_905cba8.has_tables(migration.connection, tables.prefix)
 
 
-def _names(tables: Tables) -> set[str]:
-    return {table.name for table in (*tables.metadata.tables.values(), tables.version)}
+def _warn_if_newer(connection: sa.Connection, version_table: str, schema: str | None) -> None:
+    table = sa.Table(version_table, sa.MetaData(), sa.Column("version_num", sa.Text), schema=schema)
+    if not is_unreadable(connection, table) and (revision := connection.scalar(sa.select(table)) or "") > VERSION:
+        logger.warning(NEWER_TABLES, revision)
 
 
 def _running_context() -> MigrationContext | None:

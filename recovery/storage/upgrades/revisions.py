@@ -10,24 +10,30 @@ import io
 import logging
 import re
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import sqlalchemy as sa
 from alembic.operations import Operations
-from alembic.runtime.migration import MigrationContext, MigrationStep
+from alembic.runtime.migration import MigrationContext, MigrationStep, RevisionStep
 from alembic.script import Script, ScriptDirectory
 
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.backends.postgresql import migrations as postgresql_migrations
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.upgrades import release_905cba8
+from recovery.storage.upgrades.downgrade_checks import (
+    BASE,
+    REBUILDS_TASKS,
+    DowngradeChecks,
+    DowngradeRefused,
+    naming_dependents,
+)
 
 Report = Callable[[str], object]
 ALEMBIC_LOG: Final = logging.getLogger(MigrationContext.__module__)
-REBUILDS_TASKS: Final = "0007"
 
 
 def options(tables: Tables) -> dict[str, Any]:
@@ -42,24 +48,56 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
     """
     scripts = _scripts()
     start = start_of(connection, tables, stored)
-    migration = _context(scripts, tables, start, target, connection=connection)
+    migration = _context(tables, start, _upgrade_steps(scripts, start, target), connection=connection)
     ALEMBIC_LOG.info("Bringing the tables of recovery to their revision %s", target)
     with _alembic_silenced():
         run(migration, scripts, tables, start, target, report)
 
 
+def downgrade(connection: sa.Connection, tables: Tables, stored: str, target: str, *, discard: bool) -> None:
+    """Downgrade the tables, under the same conditions as `upgrade`. After DowngradeRefused, the caller rolls back."""
+    if stored > VERSION:
+        raise DowngradeRefused(f"The tables have revision {stored}, which only a newer release can downgrade.")
+    if start_of(connection, tables, stored) == release_905cba8.REVISION:
+        raise DowngradeRefused("The tables are of release 0.1.0 (schema 0002), which has no downgrade.")
+    scripts = _scripts()
+    migration = _context(tables, stored, _downgrade_steps(scripts, stored, target), connection=connection)
+    with _alembic_silenced():
+        run_downgrade(migration, scripts, tables, stored, target, discard=discard)
+
+
 def statements(dialect: str, tables: Tables, start: str | None, target: str, is_transaction: bool) -> str:
     """Return the SQL that upgrades the tables from one revision to another, optionally wrapped in BEGIN and COMMIT."""
     scripts = _scripts()
+    steps = _upgrade_steps(scripts, start, target)
+    with _printing(dialect, tables, start, steps, is_transaction) as (migration, text):
+        run(migration, scripts, tables, start, target, lambda _: None)
+    return text.getvalue()
+
+
+def downgrade_statements(
+    dialect: str, tables: Tables, start: str, target: str, *, discard: bool, is_transaction: bool
+) -> str:
+    """Like `statements`, for a downgrade."""
+    scripts = _scripts()
+    steps = _downgrade_steps(scripts, start, target)
+    with _printing(dialect, tables, start, steps, is_transaction) as (migration, text):
+        run_downgrade(migration, scripts, tables, start, target, discard=discard)
+    return text.getvalue()
+
+
+@contextmanager
+def _printing(
+    dialect: str, tables: Tables, start: str | None, steps: list[RevisionStep], is_transaction: bool
+) -> Iterator[tuple[MigrationContext, io.StringIO]]:
     text = io.StringIO()
-    migration = _context(scripts, tables, start, target, dialect=dialect, text=text, transactional_ddl=is_transaction)
+    migration = _context(tables, start, steps, dialect=dialect, text=text, transactional_ddl=is_transaction)
     with (
         _alembic_silenced(),
         migration.begin_transaction(),
         postgresql_migrations.exclusively(migration.execute, dialect, tables.schema, tables.version.name),
     ):
-        run(migration, scripts, tables, start, target, lambda _: None)
-    return text.getvalue()
+        yield migration, text
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
@@ -86,8 +124,8 @@ def run(
     if migration.dialect.name == "postgresql":
         if start is None:
             _create_schema(migration, connection, tables)
-        elif names := _changed_tables(scripts, tables, start, target):
-            migration.execute(postgresql_migrations.lock_tables(names))
+        else:
+            _lock(migration, _upgrade_locks(scripts, tables, start, target))
     elif connection is not None and start is not None and start < REBUILDS_TASKS <= target:
         _refuse_foreign_keys(connection, tables)
     _inject_op(scripts.walk_revisions(), migration)
@@ -99,25 +137,76 @@ def run(
         migration.run_migrations()
 
 
+def run_downgrade(
+    migration: MigrationContext, scripts: ScriptDirectory, tables: Tables, start: str, target: str, *, discard: bool
+) -> None:
+    """Check that a downgrade is safe, and then undo the revisions after `target`. Raises DowngradeRefused."""
+    if not (steps := _downgrade_steps(scripts, start, target)):
+        return
+    connection = None if migration.as_sql else migration.connection
+    sql = _sql_of(tables, steps)
+    checks = DowngradeChecks(tables, start, target, sql)
+    if connection is not None:
+        checks.run(connection, discard=discard)  # A downgrade that is refused anyway should block nobody.
+    elif not discard:
+        raise DowngradeRefused("Printed SQL cannot check whether a downgrade would delete data.", needs_discard=True)
+    if migration.dialect.name == "postgresql":
+        _lock(migration, _lock_modes(tables, sql))
+        if connection is not None:
+            checks.run(connection, discard=discard)
+    for statement in checks.statements(migration.dialect.name) if connection is None else ():
+        migration.execute(statement)
+    _inject_op(scripts.walk_revisions(), migration)
+    with _restoring_pragmas(connection), naming_dependents():
+        if target == BASE:  # There is no need to alter the tables first.
+            for name in (*checks.dropped_tables, tables.version.name):
+                migration.execute(f"DROP TABLE {name}")
+        else:
+            migration.run_migrations()
+
+
 def _create_schema(migration: MigrationContext, connection: sa.Connection | None, tables: Tables) -> None:
     # Even with IF NOT EXISTS, CREATE SCHEMA needs a privilege that the schema's owner may lack.
     if tables.schema if connection is None else postgresql_migrations.lacks_schema(connection, tables.schema):
         migration.execute(f'CREATE SCHEMA IF NOT EXISTS "{tables.schema}"')
 
 
-def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target: str) -> list[str]:
-    """Return the names of the tables that the pending revisions modify."""
-    names = [table.name for table in (*tables.metadata.tables.values(), tables.version)]
+def _upgrade_locks(scripts: ScriptDirectory, tables: Tables, start: str, target: str) -> dict[str, str]:
+    """Return the PostgreSQL lock mode for each table that the pending revisions modify."""
     if start == release_905cba8.REVISION:
-        return names
-    # Search the revisions' SQL for each table name, including within index names, so that revisions do not have to
-    # declare their tables.
-    pending = _pending(scripts, start, target)
+        return dict.fromkeys(tables.names(), postgresql_migrations.EXCLUSIVE)
+    needed = _lock_modes(tables, _sql_of(tables, _upgrade_steps(scripts, start, target)))
+    # A later call in this transaction could not strengthen a lock, because workers that hold a weaker one are waiting
+    # for this transaction by then. So use the mode that the remaining revisions would need.
+    eventual = _lock_modes(tables, _sql_of(tables, _upgrade_steps(scripts, start, VERSION)))
+    return {name: eventual[name] for name in needed}
+
+
+def _sql_of(tables: Tables, steps: list[RevisionStep]) -> str:
+    """Return the SQL of some revisions for PostgreSQL. Reading it saves them from declaring what they change."""
     text = io.StringIO()
-    _inject_op(pending, _context(scripts, tables, start, target, dialect="postgresql", text=text))
-    for script in pending:
-        script.module.upgrade()
-    return [name for name in names if re.search(rf"(?<![a-z]){name}(?![a-z])", text.getvalue())]
+    _inject_op([step.revision for step in steps], _context(tables, None, steps, dialect="postgresql", text=text))
+    for step in steps:
+        step.migration_fn()
+    return text.getvalue()
+
+
+def _lock_modes(tables: Tables, sql: str) -> dict[str, str]:
+    """Return the lock mode for each table that the SQL mentions. A new index or vacuum setting allows readers."""
+    modes = {}
+    for name in tables.names():
+        if re.search(rf"(?:ALTER|DROP) TABLE {name}\b(?! (?:RE)?SET \()|DROP INDEX ix_{name}_", sql):
+            modes[name] = postgresql_migrations.EXCLUSIVE
+        elif re.search(rf"\b{name}\b", sql):
+            modes[name] = postgresql_migrations.SHARE
+    return modes
+
+
+def _lock(migration: MigrationContext, modes: Mapping[str, str]) -> None:
+    if modes and migration.as_sql:
+        migration.execute(postgresql_migrations.lock_tables(modes))
+    elif modes and migration.connection is not None:
+        postgresql_migrations.lock_naming_blockers(migration.connection, modes)
 
 
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
@@ -159,27 +248,34 @@ def _scripts_start(start: str | None) -> str | None:
     return "0001" if start == release_905cba8.REVISION else start
 
 
-def _pending(scripts: ScriptDirectory, start: str | None, target: str) -> list[Script]:
-    return [script for script in scripts.walk_revisions() if (_scripts_start(start) or "") < script.revision <= target][
-        ::-1
-    ]
+def _upgrade_steps(scripts: ScriptDirectory, start: str | None, target: str) -> list[RevisionStep]:
+    pending = _between(scripts, _scripts_start(start), target)
+    return [MigrationStep.upgrade_from_script(scripts.revision_map, script) for script in reversed(pending)]
+
+
+def _downgrade_steps(scripts: ScriptDirectory, start: str, target: str) -> list[RevisionStep]:
+    undone = _between(scripts, None if target == BASE else target, start)
+    return [MigrationStep.downgrade_from_script(scripts.revision_map, script) for script in undone]
+
+
+def _between(scripts: ScriptDirectory, after: str | None, last: str) -> list[Script]:
+    """Return the revisions that follow `after`, up to and including `last`, newest first."""
+    if not {after, last} <= {None, *(script.revision for script in scripts.walk_revisions())}:
+        raise SchemaMismatch(f"This release knows only the revisions 0001 to {VERSION}.")
+    return [script for script in scripts.walk_revisions() if (after or "") < script.revision <= last]
 
 
 def _context(
-    scripts: ScriptDirectory,
     tables: Tables,
     start: str | None,
-    target: str,
+    steps: list[RevisionStep],
     *,
     connection: sa.Connection | None = None,
     dialect: str | None = None,
     text: io.StringIO | None = None,
     **more: Any,
 ) -> MigrationContext:
-    """Return an Alembic context for an upgrade. Without a connection, the context writes SQL instead of running it."""
-    if not {_scripts_start(start), target} <= {None, *(script.revision for script in scripts.walk_revisions())}:
-        raise SchemaMismatch(f"This release knows only the revisions 0001 to {VERSION}.")
-    steps = [MigrationStep.upgrade_from_script(scripts.revision_map, s) for s in _pending(scripts, start, target)]
+    """Return an Alembic context for these steps. Without a connection, the context writes SQL instead of running it."""
     opts = options(tables) | {"fn": lambda *_: steps} | more
     if connection is None:
         opts |= {"as_sql": True, "literal_binds": True, "output_buffer": text, "starting_rev": _scripts_start(start)}
