@@ -102,7 +102,7 @@ def test_4_26_the_next_task_runs_once_after_an_error_at_the_commit(shop, event):
     failed = [WARM] if event == "before_commit" else []
     assert [order_id for order_id, state in enumerate(states) if state != "done"] == failed
     assert sorted(shop.points()) == [order_id for order_id in range(COUNT) if order_id not in failed]
-    assert WARM + 1 in claimed
+    assert (WARM + 1 in claimed) == (event == "before_commit")
 
 
 @pytest.mark.slow
@@ -112,14 +112,24 @@ def test_4_26_a_cancelled_task_claims_nothing(shop):
     assert {task.attempts for task in sent(shop.queue)} == {1}
 
 
+def test_4_26_a_task_that_a_listener_cancels_does_not_start(shop):
+    def cancel_next(_session):
+        shop.queue.cancel(sent(shop.queue)[WARM + 1].task_id)
+
+    states, _ = work(shop, lambda session: sa.event.listen(session, "after_commit", cancel_next))
+    assert (states, sent(shop.queue)[WARM + 1].attempts) == (["done"] * (COUNT - 1), 0)
+
+
 def test_4_26_a_stop_releases_the_next_task(shop):
-    states, claimed = work(shop, lambda session: sa.event.listen(session, "after_commit", lambda _: shop.worker.stop()))
+    states, claimed = work(
+        shop, lambda session: sa.event.listen(session, "before_commit", lambda _: shop.worker.stop())
+    )
     assert (states, claimed[-1]) == (["done"] * (WARM + 1), WARM + 1)
     assert {(task.state, task.attempts) for task in sent(shop.queue)[WARM + 1 :]} == {("pending", 0)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("blocker", ["before_commit", "after_commit", "around"])
+@pytest.mark.parametrize("blocker", ["before_commit", "around"])
 def test_4_26_the_next_task_is_released_while_other_code_blocks(shop, blocker):
     is_blocking = threading.Event()
     was_released = []
@@ -137,10 +147,7 @@ def test_4_26_the_next_task_is_released_while_other_code_blocks(shop, blocker):
             wait_for_release()
 
     def block(session):
-        if blocker == "after_commit":
-            sa.event.listen(session, blocker, wait_for_release)
-        else:
-            is_blocking.set()
+        is_blocking.set()
         if blocker == "before_commit":  # The keeper looks while the claim is not committed.
             sa.event.listen(session, blocker, lambda _: time.sleep(1.5))  # Longer than the claim is held.
 
