@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
 from recovery.model.filters import TaskFilter
-from recovery.model.messages import Task
+from recovery.model.inputs.new_messages import HOOK_PREFIX
+from recovery.model.messages import Actor, Task
 from recovery.model.states import (
     ASKED,
     BLOCKED,
@@ -20,10 +21,12 @@ from recovery.model.states import (
     SKIPPED_FOR_OPEN,
     SUSPENDED,
 )
+from recovery.queue import database_runtime
 from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
 """The number of tasks to retry per batch. It is small because each retry copies a payload of up to 1 MiB."""
+CANCEL_BATCH: Final = 500
 CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED, OPEN)
 """The order in which a bulk cancellation goes through the task states.
 
@@ -65,7 +68,7 @@ def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, new
 
 
 def _is_dropped(task: Task) -> bool:
-    # Only the reason records this. Its wording is part of the contract.
+    # Releases before 0.7.0 record this only in the reason. Its wording is part of the contract.
     has_reason = (task.reason or "").startswith((SKIPPED_FOR, SKIPPED_FOR_OPEN, REPLACED_BY))
     return has_reason and task.state == CANCELLED and task.key is not None
 
@@ -73,12 +76,15 @@ def _is_dropped(task: Task) -> bool:
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
     """Yield the tasks that match a filter, for a bulk cancellation. A filter without a state matches all open tasks.
 
-    A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child.
+    A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child. The
+    tasks of `on_abandoned` hooks clean up after a cancellation, so they match only if the filter names their function.
     """
     seen = set()
     children = {}
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
-        for task in matching_tasks(queue, replace(wanted, state=state), newest=state != SUSPENDED):
+        for task in matching_tasks(queue, replace(wanted, state=state), newest=state not in (SUSPENDED, PENDING)):
+            if task.message_id.startswith(HOOK_PREFIX) and wanted.function is None:
+                continue
             if task.caller is not None:
                 children[task.task_id] = task
             elif task.task_id not in seen:
@@ -93,8 +99,38 @@ def spares_started(wanted: TaskFilter) -> bool:
     return wanted.state not in (None, OPEN, RUNNING)
 
 
-def spared_task(queue: Queue, wanted: TaskFilter, task_id: str, listed_fence: int) -> Task | None:
-    """Return an open task if a bulk cancellation must spare it, because it was claimed after it had been listed."""
-    # Compare fences instead of states, because a workflow that has started is pending again while it sleeps.
-    task = queue.task(task_id) if spares_started(wanted) else None
-    return task if task is not None and task.ended_at is None and task.fence != listed_fence else None
+class BulkCancel:
+    """Remembers the tasks that were listed for a bulk cancellation, and cancels the plain ones ahead of the workers."""
+
+    def __init__(self, queue: Queue, wanted: TaskFilter) -> None:
+        self._queue = queue
+        self._wanted = wanted
+        self.fences: dict[str, int] = {}
+        """The listed tasks that no batch has cancelled, by id. The caller cancels these one by one."""
+        self._claim_order: dict[str, tuple[int, float]] = {}
+
+    def listing(self, tasks: Iterable[Task]) -> Iterator[Task]:
+        """Yield the tasks, and remember each."""
+        for task in tasks:
+            self.fences[task.task_id] = task.fence
+            if task.state == PENDING and task.key is None and task.caller is None:
+                self._claim_order[task.task_id] = (-task.priority, task.available_at)
+            yield task
+
+    def cancel_batches(self, by: Actor, why: str | None) -> Iterator[list[str]]:
+        """Cancel pending tasks without a key or a caller, starting with the next to run. Yield each batch's ids."""
+        if self._queue.runtime.is_service:
+            return
+        task_ids = sorted(self._claim_order, key=self._claim_order.__getitem__)
+        for at in range(0, len(task_ids), CANCEL_BATCH):
+            batch = {task_id: self.fences[task_id] for task_id in task_ids[at : at + CANCEL_BATCH]}
+            cancelled = database_runtime(self._queue).cancel_unclaimed(batch, by, why)
+            for task_id in cancelled:
+                del self.fences[task_id]
+            yield [task_id for task_id in batch if task_id in cancelled]
+
+    def spared_task(self, task_id: str) -> Task | None:
+        """Return an open task if it must be spared, because it was claimed after it had been listed."""
+        # Compare fences instead of states, because a workflow that has started is pending again while it sleeps.
+        task = self._queue.task(task_id) if spares_started(self._wanted) else None
+        return task if task is not None and task.ended_at is None and task.fence != self.fences[task_id] else None

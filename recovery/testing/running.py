@@ -276,6 +276,7 @@ class _DrainingWorker(Worker):
 
     def __init__(self, queue: Queue | AsyncQueue, handler: Handler | App, **options: Any) -> None:
         super().__init__(queue, handler, **options)
+        self.hook_tasks.is_in_test = True
         if is_redirected(self.queue):
             self.is_always_inline = True
             self.execution_state.renews_claims = False
@@ -288,7 +289,7 @@ class _DrainingWorker(Worker):
         while not self.execution_state.stopping:
             scheduler = self._new_scheduler(asyncio.get_running_loop(), is_inline=False, drain=False, once=True)
             await super()._serve(scheduler)
-            if not scheduler.has_claimed:
+            if not (scheduler.has_claimed or await asyncio.to_thread(self.chores.has_hook_work)):
                 break
         return None
 

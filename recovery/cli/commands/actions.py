@@ -35,7 +35,7 @@ from recovery.model.labels import quoted_label
 from recovery.model.states import CANCELLED, DEAD
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
-from recovery.queue.selection import RETRY_BATCH, matching_tasks, spared_task, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
@@ -130,35 +130,57 @@ def cancel(
     TASK is a task id, its first 8 or more characters, or a message id. To cancel all matching open tasks instead, use
     --queue or the other filters: recovery cancel --queue code
 
-    With --state pending, a task that starts meanwhile is spared, unless it starts just as it is being cancelled. To
-    rule that out, pause the queue first.
+    With --state pending, a task that starts meanwhile is spared. If the tasks have keys or callers, or you use a token,
+    pause the queue first to be sure of that.
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
     with database.open() as queue, StartedCallWarnings(queue, is_bulk=task_id is None) as started_calls:
-        fences: dict[str, int] = {}
+
+        def cancel_one(open_id: str) -> bool:
+            with started_calls.around_cancel(open_id):
+                return queue.cancel(open_id, by, why, chain=chain)
+
+        def line(open_id: str, state: str = CANCELLED) -> str:
+            remark = "" if state == CANCELLED else "  not cancelled, because it has started"
+            return (
+                json.dumps({"task_id": open_id, "state": state}) if as_json else f"{state:<9}  {names[open_id]}{remark}"
+            )
+
+        bulk = BulkCancel(queue, wanted)
+        ended: list[str] = []
         if task_id is not None:
             names = single_task_label(explain_or_exit(queue, task_id).task, dry_run=dry_run)
         else:
-            names = labels_of(noting_fences(started_calls.track_candidates(to_cancel(queue, wanted)), fences))
+            names = labels_of(bulk.listing(started_calls.track_candidates(to_cancel(queue, wanted))))
             confirm(f"{count_phrase(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
+            with ProgressBar() as bar:
+                for cancelled in () if chain else bulk.cancel_batches(by, why):
+                    count = len(names) - len(bulk.fences)
+                    bar.update(f"{count:,} of {len(names):,}", count, len(names))
+                    bar.print(list(map(line, cancelled)), sys.stdout)
+        others = list(bulk.fences if task_id is None else names)
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
-            if task_id is None and (task := spared_task(queue, wanted, open_id, fences[open_id])):
-                spared = f"{task.state:<9}  {names[open_id]}  not cancelled, because it has started"
-                yield json.dumps({"task_id": open_id, "state": task.state}) if as_json else spared
-                return
-            with started_calls.around_cancel(open_id):
-                was_open = queue.cancel(open_id, by, why, chain=chain)
-            if not was_open and (task_id or not is_cancelled(queue, open_id)):
-                command = suggested("show", open_id[:ID_CHARACTERS])
-                raise WrongState(
-                    f"The task of message {message_name(queue, open_id)} has already ended. See: {command}"
-                )
-            yield json.dumps({"task_id": open_id, "state": CANCELLED}) if as_json else f"cancelled  {names[open_id]}"
+            if task_id is None and (task := bulk.spared_task(open_id)):
+                yield line(open_id, task.state)
+            elif cancel_one(open_id) or (task_id is None and is_cancelled(queue, open_id)):
+                yield line(open_id)
+            else:
+                ended.append(open_id)
+            if ended and open_id == others[-1]:
+                yield already_ended(queue, ended)
 
-        run_in_batches(list(names), end)
+        run_in_batches(others, end)
+
+
+def already_ended(queue: Queue, task_ids: Sequence[str]) -> WrongState:
+    """Return one error for all the tasks that ended before they could be cancelled."""
+    command = suggested("show", task_ids[0][:ID_CHARACTERS])
+    if len(task_ids) > 1:
+        return WrongState(f"{len(task_ids):,} tasks have already ended. For the first, see: {command}")
+    return WrongState(f"The task of message {message_name(queue, task_ids[0])} has already ended. See: {command}")
 
 
 def replay(
@@ -236,13 +258,6 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
                 bar.print([wrapped(f"Warning: For {names[task_id]}, {text}.") for text in warnings], sys.stderr)
                 has_warned = True
     return has_warned
-
-
-def noting_fences(tasks: Iterable[Task], fences: dict[str, int]) -> Iterator[Task]:
-    """Yield the tasks, and record the fence of each under its id."""
-    for task in tasks:
-        fences[task.task_id] = task.fence
-        yield task
 
 
 def is_cancelled(queue: Queue, task_id: str) -> bool:

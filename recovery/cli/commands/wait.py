@@ -36,15 +36,20 @@ from recovery.storage.settings import WEEK_SECONDS
 NOTICE_SECONDS: Final = 3.0
 """The delay after which `recovery wait` prints why the task is still waiting."""
 SHOWN_FILES_MAX: Final = 10
+Follow = Annotated[
+    bool, typer.Option("--follow", help="If --if-open drops the task, wait for the one that does its work.")
+]
 Timeout = Annotated[float, duration_option("Stop waiting after this long, like 10m.")]
 
 
-def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
+def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool, follow: bool = False) -> int:
     """Wait for a task, and print its result. Return the exit code."""
     until = time.monotonic() + timeout
 
     def end_within(seconds: float) -> Task:
-        return call_with_retry(lambda: queue.wait(task_id, max(0.0, min(until - time.monotonic(), seconds))), until)
+        return call_with_retry(
+            lambda: queue.wait(task_id, max(0.0, min(until - time.monotonic(), seconds)), follow=follow), until
+        )
 
     try:
         task = end_within(NOTICE_SECONDS)
@@ -68,7 +73,8 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool)
     else:
         command = suggested("show", task.task_id[:ID_CHARACTERS])
         why = f": {one_line(task.reason)}" if readable(task.reason) else ""
-        print_error(f"The task is {task.state}{why}. See: {command}")
+        hint = " To wait for that task, add --follow." if task.superseded_by else ""
+        print_error(f"The task is {task.state}{why}.{hint} See: {command}")
     return int(task.state != DONE)
 
 
@@ -107,6 +113,7 @@ def wait(
         typer.Option("--queue", metavar="NAME", help="Instead, wait until this queue has a claimable task."),
     ] = None,
     timeout: Timeout = WEEK_SECONDS,
+    follow: Follow = False,
     database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
@@ -124,7 +131,9 @@ def wait(
                 text = f"{count} waiting in {queue_name!r}"
                 print(json.dumps({"queue": queue_name, "waiting": count}) if as_json else text, flush=True)
                 return
-            code = wait_and_print(queue, explain_or_exit(queue, task_id).task_id, timeout, as_json=as_json)
+            code = wait_and_print(
+                queue, explain_or_exit(queue, task_id).task_id, timeout, as_json=as_json, follow=follow
+            )
         except TimeoutError as error:
             print_error(error)
             code = 1

@@ -7,6 +7,7 @@ process of the service can handle the next batch.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain, islice
@@ -29,7 +30,7 @@ from recovery.model.messages import Access, Actor, AuthContext, Task
 from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK_OPEN
 from recovery.operations.activity import database_time
 from recovery.queue import Queue, database_runtime
-from recovery.queue.selection import RETRY_BATCH, spared_task, spares_started, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, BulkCancel, spares_started, to_cancel, to_retry
 
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "retry": (*TASK_BAD_ENDS, CANCELLED),
@@ -87,14 +88,18 @@ async def act(site: Site, request: Request, access: Access) -> Response:
     confirmed = set(fields.get("confirmed", "").split("-"))
     matches = _matching_tasks(queue, action, wanted, access, after)
     chosen = (task for task in matches if action != "cancel" or _confirmation_of(task, wanted) in confirmed)
-    fences = await call(lambda: {task.task_id: task.fence for task in islice(chosen, size)})
-    has_more = await call(lambda: next(chosen, None) is not None)
     is_held = False
     try:
         if action == "cancel":
-            fields["changed"] += await call(_cancel, queue, wanted, fences, actor(access), fields.get("why"))
-        elif fences:
-            await _retry_or_resolve(site, action, list(fences), fields, access)
+            count, has_more = await call(
+                _cancel, queue, wanted, islice(chosen, COUNTED_MAX), actor(access), fields.get("why")
+            )
+            fields["changed"] += count
+        else:
+            task_ids = await call(lambda: [task.task_id for task in islice(chosen, size + 1)])
+            has_more = len(task_ids) > size
+            if task_ids:
+                await _retry_or_resolve(site, action, task_ids[:size], fields, access)
     except RateLimited:
         has_more = is_held = True
     values: dict[str, Any] = {"action": action, "fields": fields, "has_more": has_more, "counted_max": COUNTED_MAX}
@@ -124,10 +129,13 @@ def _confirmation_of(task: Task, wanted: TaskFilter) -> str:
     return task.task_id[:ID_CHARACTERS] + (str(task.fence) if spares_started(wanted) else "")
 
 
-def _cancel(queue: Queue, wanted: TaskFilter, fences: dict[str, int], by: Actor, why: str | None) -> int:
-    """Cancel a batch of tasks, given as ids with their fences. Return how many were cancelled."""
-    task_ids = (task_id for task_id, fence in fences.items() if not spared_task(queue, wanted, task_id, fence))
-    return sum(queue.cancel(task_id, by, why) for task_id in task_ids)
+def _cancel(queue: Queue, wanted: TaskFilter, tasks: Iterator[Task], by: Actor, why: str | None) -> tuple[int, bool]:
+    """Cancel all plain pending tasks, and one batch of the others. Return their number, and whether any are left."""
+    bulk = BulkCancel(queue, wanted)
+    deque(bulk.listing(tasks), maxlen=0)
+    count = sum(map(len, bulk.cancel_batches(by, why)))
+    others = (task_id for task_id in islice(bulk.fences, RETRY_BATCH) if not bulk.spared_task(task_id))
+    return count + sum(queue.cancel(task_id, by, why) for task_id in others), len(bulk.fences) > RETRY_BATCH
 
 
 def _retry(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> list[RecoveryError]:

@@ -32,6 +32,7 @@ STORED: Final = "stored"
 RESERVED_PREFIX: Final = "recovery:"
 THEN_MAX: Final = 100
 THEN_PREFIX: Final = "recovery:then:"
+HOOK_PREFIX: Final = "recovery:abandoned:"
 HOPS_MAX: Final = 2**31 - 1
 
 

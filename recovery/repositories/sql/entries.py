@@ -6,7 +6,7 @@ actions, such as who cancelled a task. The module `journal` builds the full hist
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final
 
@@ -55,6 +55,13 @@ DELIVERED_TO: Final = "delivered:"
 """A subject prefix, followed by a recipient's name, for an entry (number 0) that tracks deliveries to that recipient.
 
 It shows that a reply, since deleted because of `keep`, was delivered no later than `ended_at`.
+"""
+SUPERSEDED: Final = "superseded"
+"""The subject of an entry whose `reason` is the id of the task in favour of which `if_open` dropped this one."""
+HOOK: Final = "hook:"
+"""A subject prefix, followed by a queue and an `on_abandoned` hook, for the entry of a task that the hook has seen.
+
+In the entry with the number 0, `ended_at` is the time at which the hook was first deployed.
 """
 UNPAUSE: Final = "unpause:"
 """A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
@@ -173,6 +180,12 @@ class JournalEntrySql(Sql):
             dict(action, number=row.number, fence=row.fence, attempt=row.attempts, claimed_at=row.now, ended_at=row.now)
             for row in rows
         ]
+        self.insert(self.tables.journal, entries)
+
+    def add_successors(self, successors: Mapping[int, str], now: float) -> None:
+        """Link tasks that `if_open` has dropped, given by number, to the ids of the tasks that do their work."""
+        entry = {"subject": SUPERSEDED, "fence": 0, "attempt": 0, "owner": "", "claimed_at": now, "ended_at": now}
+        entries = [entry | {"number": number, "reason": task_id} for number, task_id in successors.items()]
         self.insert(self.tables.journal, entries)
 
     def add_failure_details(self, details: Sequence[tuple[TaskRow, str, str]]) -> None:

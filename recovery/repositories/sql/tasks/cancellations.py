@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import sqlalchemy as sa
@@ -62,6 +62,19 @@ class CancellationSql(Sql):
         name = self.lookups.actor(task_id, by)
         rows = list(self.endings.leases.lock_latest([task_id]).values())
         return self.endings.cancel_rows(rows, name, why)
+
+    def cancel_unclaimed(self, fences: Mapping[str, int], by: Actor, why: str | None) -> set[str]:
+        """Cancel the pending tasks that still have these fences, and return their ids.
+
+        The tasks must have neither keys nor callers. Somebody who is authenticated cancels only their own.
+        """
+        sender = by.principal if isinstance(by, AuthContext) else None
+        name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
+        locked = self.endings.leases.lock(fences).values()
+        rows = [row for row in locked if row.state == states.PENDING and row.fence == fences[row.task_id]]
+        rows = [row for row in rows if sender in (None, row.sender) and not row.is_late()]
+        self.endings.cancel_rows(rows, name, why)
+        return {row.task_id for row in rows}
 
     def cancel_key(self, queue: str, key: str, by: Actor, why: str | None) -> list[TaskRow]:
         """Cancel the caller's own open tasks that have a key. Return their rows as they were before."""

@@ -185,8 +185,7 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             chain = sa.union_all(root, sa.select(inbox.c.number).where(inbox.c.root == root.scalar_subquery()))
             condition = is_any(tasks.c.number, chain.scalar_subquery())
         case "function":
-            member = f"{canonical_json(FUNCTION_KEY)}:{canonical_json(value)}"
-            condition = sa.func.replace(inbox.c.payload, member, "") != inbox.c.payload
+            condition = may_have_function(inbox.c.payload, value)
         case "argument":
             condition = _may_have_argument(inbox.c.payload, value)
         case "message_id":
@@ -211,6 +210,11 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
         case _:
             condition = (tasks if name in tasks.c else inbox).c[name] == value
     return condition
+
+
+def may_have_function(payload: sa.ColumnElement[str], name: str) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a payload names a function. A message inside an argument also matches."""
+    return sa.func.replace(payload, f"{canonical_json(FUNCTION_KEY)}:{canonical_json(name)}", "") != payload
 
 
 @cache

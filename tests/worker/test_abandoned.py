@@ -1,0 +1,246 @@
+"""`on_abandoned` hooks (clause 4.37)."""
+
+import asyncio
+import contextvars
+import os
+import random
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import App, Misconfigured, Permanent, Queue
+from recovery.model.filters import TaskFilter
+from recovery.queue.selection import to_cancel
+from recovery.testing import run_claimable, run_claimable_async, run_request, sent
+from recovery.worker import Worker
+from tests.plugins.commands import wait_for
+from tests.plugins.databases import only_postgresql
+from tests.worker.shop import Point
+from tests.worker.shop import shop as shop
+
+tenant = contextvars.ContextVar("tenant", default=None)
+
+
+class Exports:
+    def __init__(self, queue):
+        self.queue = queue
+        self.app = App(principal="shop", carry=[tenant])
+        self.heard = []
+
+        @self.app.task(max_attempts=1, reply_to=None, aliases=["dump"])
+        def export(row):
+            if row == "bad":
+                raise Permanent("no")
+
+        self.export = export
+        export.on_abandoned(lambda task: self.heard.append((task.payload["row"], task.state)))
+
+    def send(self, row, **options):
+        return self.queue.send(self.export.using(**options).message(row)).task_id
+
+    def cancelled(self, row, **options):
+        task_id = self.send(row, **options)
+        assert self.queue.cancel(task_id)
+        return task_id
+
+    def run(self):
+        run_claimable(self.queue, self.app)
+        return sorted(self.heard)
+
+
+@pytest.fixture
+def exports(open_queue):
+    return Exports(open_queue(principal="shop"))
+
+
+def test_4_37_each_ending_but_done_is_heard_once(exports, clock):
+    exports.run()
+    exports.send("killed")
+    exports.queue.claim("dies")
+    exports.cancelled("unwanted", key="k")
+    exports.send("late", expires_in=5)
+    exports.send("bad")
+    exports.send("good")
+    clock.advance(86_400)
+    expected = [("bad", "failed"), ("killed", "failed"), ("late", "expired"), ("unwanted", "cancelled")]
+    assert exports.run() == exports.run() == expected
+
+
+def test_4_37_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, clock):
+    exports.cancelled("before the deploy")
+    clock.advance(1)
+    exports.run()
+    exports.queue.retry(exports.cancelled("retried"))
+    exports.queue.resolve(exports.cancelled("closed"))
+    for mode in ("unique", "unique", "skip", "skip", "replace"):
+        first = exports.send(mode, key="k", if_open=mode)
+    exports.queue.cancel(exports.send("pretends", key="other"), why=f"replaced by task {first}")
+    assert exports.run() == [("pretends", "cancelled")]
+
+
+def test_4_37_a_retry_while_the_hook_task_waits_spares_the_row(exports):
+    task_id = exports.cancelled("row")
+    exports.queue.pause("default")
+    exports.run()
+    assert len(sent(exports.queue)) == 2
+    exports.queue.retry(task_id)
+    exports.queue.unpause("default")
+    assert exports.run() == []
+
+
+def test_4_37_the_hook_task_inherits_context_but_no_restrictions(exports):
+    exports.app.queue("default", approval="ada")
+    exports.app.on_abandoned(lambda _: exports.heard.append(("tenant", tenant.get())))
+    context = contextvars.copy_context()
+    context.run(tenant.set, "acme")
+    context.run(exports.cancelled, "row", key="k", keep=60, budget_usd=1)
+    exports.send("fills the queue", delay=60)
+    exports.queue.limit("default", backlog=1)
+    assert exports.run() == [("row", "cancelled"), ("tenant", "acme")]
+    assert {(task.key, task.keep, task.budget_usd, task.reply_to) for task in sent(exports.queue)[2:]} == {(None,) * 4}
+
+
+def test_4_37_a_failing_hook_is_retried_and_has_no_hook_itself(exports):
+    exports.app.on_abandoned(lambda _: 1 / 0, backoff=0, max_attempts=2)
+    exports.cancelled("row")
+    exports.run()
+    (failed,) = exports.queue.tasks(state="failed")
+    assert (failed.function, failed.attempts, len(sent(exports.queue))) == ("export.app_on_abandoned", 2, 3)
+    retry = exports.queue.retry(failed.task_id)
+    exports.run()
+    assert "ZeroDivisionError" in exports.queue.task(retry.task_id).reason
+
+
+def test_4_37_aliases_and_handlers_are_covered_but_not_the_functions_of_others(exports):
+    queues = []
+    exports.app.handler("mail")(lambda _: pytest.fail("The handler got a hook's task."))
+
+    @exports.app.on_abandoned
+    async def note(task):
+        queues.append(task.queue)
+
+    for queue, function in (("default", "dump"), ("default", "foreign"), ("mail", None), ("other", "export")):
+        exports.queue.cancel(exports.queue.send(queue, {"recovery:function": function, "row": function}).task_id)
+    asyncio.run(run_claimable_async(exports.queue, exports.app))
+    assert (exports.heard, sorted(queues)) == ([("dump", "cancelled")], ["default", "mail"])
+
+
+def test_4_37_run_request_runs_the_hook(exports):
+    run_request(exports.queue, exports.app, exports.send("bad"))
+    assert exports.heard == [("bad", "failed")]
+
+
+def test_4_37_a_sender_cannot_call_the_hook(exports):
+    payload = {"recovery:function": "export.on_abandoned", "task_id": exports.send("good")}
+    forged = exports.queue.send("default", payload).task_id
+    assert (exports.run(), exports.queue.task(forged).state) == ([], "failed")
+
+
+def test_4_37_a_session_is_committed_once(shop, way):
+    failures = [RuntimeError()]
+    export = shop.app.task(lambda: 1 / 0, name="export", max_attempts=1)
+
+    def mark(session, task):
+        session.add(Point(order_id=task.attempts))
+        session.flush()
+        if failures:
+            raise failures.pop()
+
+    async def mark_async(session, task):
+        await session.run_sync(mark, task)
+
+    export.on_abandoned(session=True, backoff=0)(mark_async if way.name == "coroutines" else mark)
+    shop.run(export.message())
+    assert (shop.points(), failures) == ([1], [])
+
+
+@only_postgresql
+@pytest.mark.parametrize("seconds", [30, 1_000, 100_000])
+def test_4_37_an_ending_that_commits_late_is_found(exports, engine, clock, seconds):
+    worker = Worker(exports.queue, exports.app)
+    task_id = exports.send("row", delay=10**6)
+    worker.step()
+    with engine.begin() as connection:
+        exports.queue.on(connection).cancel(task_id)
+        clock.advance(seconds)
+        assert not worker.step()
+    clock.advance(seconds / 10)
+    assert worker.step()
+    assert exports.heard == [("row", "cancelled")]
+
+
+@pytest.mark.parametrize(
+    ("options", "text"), [({"session": True}, "takes a session first"), ({"queue": "q"}, "no option queue")]
+)
+def test_4_37_a_wrong_hook_is_refused(options, text):
+    with pytest.raises(Misconfigured, match=text):
+        App().on_abandoned(lambda _: None, **options)
+
+
+def test_4_37_a_bulk_cancel_spares_hook_tasks(exports):
+    exports.cancelled("row")
+    exports.queue.pause("default")
+    exports.run()
+    assert not list(to_cancel(exports.queue, TaskFilter(queue="default")))
+    assert list(to_cancel(exports.queue, TaskFilter(function="export.on_abandoned")))
+
+
+@pytest.mark.slow
+def test_4_37_competing_workers_send_each_hook_once(exports):
+    for row in range(100):
+        exports.cancelled(row)
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda _: exports.run(), range(4)))
+    assert exports.run() == [(row, "cancelled") for row in range(100)]
+
+
+JOBS = """
+import time, recovery, sqlalchemy as sa
+from sqlalchemy.orm import sessionmaker
+app = recovery.App(principal="shop", session=sessionmaker(sa.create_engine(URL)))
+END = sa.text("UPDATE jobs SET endings = endings + 1 WHERE id = :row")
+
+@app.task(session=True, max_attempts=1)
+def export(session, row):
+    time.sleep(0.2)
+    session.execute(END, {"row": row})
+
+@export.on_abandoned(session=True, max_attempts=10)
+def mark(session, task):
+    session.execute(END, {"row": task.payload["row"]})
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("expiring", [50, pytest.param(10_000, marks=pytest.mark.release(part="tortures"))])
+def test_4_37_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, tmp_path, expiring):
+    (tmp_path / "jobs.py").write_text(JOBS.replace("URL", repr(engine.url.render_as_string(hide_password=False))))
+    work = ("work", "--app", "jobs:app", "--slots", "4", "--lease-seconds", "2")
+    rows = range(80 + expiring)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE jobs (id int PRIMARY KEY, endings int)")
+        connection.execute(sa.text("INSERT INTO jobs VALUES (:row, 0)"), [{"row": row} for row in rows])
+    assert command.run(*work, "--drain").code == 0
+    export = App().task(lambda row: row, name="export", max_attempts=1)
+    chance = random.Random(1)
+    with Queue.open(database_url, principal="shop") as queue:
+        acks = queue.send_all([export.message(row) for row in rows[:80]])
+        queue.send_all([export.using(expires_in=1).message(row) for row in rows[80:]])
+        for _ in range(3):
+            done = queue.count_tasks(state="done")
+            worker = command.start(*work)
+            wait_for(lambda done=done: queue.count_tasks(state="done") > done)
+            for ack in chance.sample(acks, 8):
+                queue.cancel(ack.task_id)
+            time.sleep(chance.random() / 4)
+            children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
+            for process_id in (worker.pid, *map(int, children)):
+                os.kill(process_id, signal.SIGKILL)
+        command.start(*work, "--drain").communicate(timeout=900)
+        assert all(queue.count_tasks(state=state) for state in ("failed", "cancelled", "expired"))
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("SELECT DISTINCT endings FROM jobs").all() == [(1,)]
