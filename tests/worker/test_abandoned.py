@@ -217,8 +217,8 @@ def mark(session, task):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("expiring", [50, pytest.param(10_000, marks=pytest.mark.release(part="tortures"))])
-def test_4_37_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, tmp_path, expiring):
-    (tmp_path / "jobs.py").write_text(JOBS.replace("URL", repr(engine.url.render_as_string(hide_password=False))))
+def test_4_37_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, expiring):
+    (command.folder / "jobs.py").write_text(JOBS.replace("URL", repr(engine.url.render_as_string(hide_password=False))))
     work = ("work", "--app", "jobs:app", "--slots", "4", "--lease-seconds", "2")
     rows = range(80 + expiring)
     with engine.begin() as connection:

@@ -7,7 +7,7 @@ import pickle
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, redirect_stdout, suppress
+from contextlib import ExitStack, redirect_stdout, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import sqlalchemy as sa
 
 from recovery import Queue, handlers
-from recovery.app.application import App, task_functions
+from recovery.app.application import App, call_in_contexts, task_functions
 from recovery.app.database_choice import SessionFactory, engine_of, url_of_engine
 from recovery.cli.options import database_options, note_local_file, open_with_retry
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
@@ -362,20 +362,8 @@ def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Return a session factory's engine, and the `contextvars.Context` in which to use it.
-
-    Some factories, such as Flask-SQLAlchemy's, have an engine only inside an application context. If necessary, this
-    enters the App's `around` context managers to get one. Raises Misconfigured if no engine is found.
-    """
-    with ExitStack() as stack:
-        # A factory may have an engine only inside the App's `around` context managers, so enter them one at a time.
-        for around in app.contexts:
-            with suppress(Misconfigured):
-                return engine_of(factory), copy_context()
-            with suppress(Exception):  # The context manager may work only during an attempt.
-                if isinstance(manager := around(), AbstractContextManager):
-                    stack.enter_context(manager)
-        return engine_of(factory), copy_context()
+    """Return a session factory's engine, and the `contextvars.Context` in which to use it."""
+    return call_in_contexts(app, lambda: (engine_of(factory), copy_context()))
 
 
 def _is_different_database(url: str, queue: Queue, *, if_unknown: bool) -> bool:

@@ -1,0 +1,1 @@
+"""The worker that runs inside a web application's process."""

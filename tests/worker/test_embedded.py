@@ -1,0 +1,157 @@
+"""A worker inside the application's process (clause 4.39)."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+
+from recovery import App, Misconfigured, RecoveryError, handlers
+from recovery.testing import temporary_queue
+from recovery.worker import EmbeddedWorker, Worker
+from tests.plugins.commands import ROOT, on_sqlite, wait_for
+from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
+
+EXITING = """
+import asyncio, sys, threading, time, recovery
+from recovery.worker import EmbeddedWorker
+app = recovery.App(url=sys.argv[1], principal="shop")
+running = threading.Semaphore(0)
+
+@app.task
+def hangs():
+    running.release()
+    time.sleep(600)
+
+@app.task
+async def needs_a_pool():
+    running.release()
+    while not recovery.handlers.should_stop():
+        await asyncio.sleep(0.02)
+    await asyncio.to_thread(int)
+
+EmbeddedWorker(app, slots=3, grace_seconds=1).start()
+for function in (hangs, hangs.using(max_attempts=1), needs_a_pool):
+    function.send()
+    running.acquire()
+"""
+
+
+@pytest.fixture
+def app(database_url):
+    app = App(url=database_url, principal="shop")
+    yield app
+    app.database.current_queue().close()
+
+
+def test_4_39_async_functions_run_in_the_applications_loop(app):
+    events = []
+    app.on_start(lambda: events.append("start"))
+    app.on_stop(lambda: events.append("stop"))
+
+    @app.task
+    async def loop_id():
+        return id(asyncio.get_running_loop())
+
+    async def main():
+        before = signal.getsignal(signal.SIGTERM)
+        async with EmbeddedWorker(app) as worker:
+            assert (worker.is_working, signal.getsignal(signal.SIGTERM)) == (True, before)
+            assert await asyncio.to_thread(app.get_queue().result, loop_id.send().task_id, 30) == await loop_id()
+        assert not worker.is_working
+
+    asyncio.run(main())
+    assert events == ["start", "stop"]
+
+
+@on_sqlite
+def test_4_39_a_wrong_set_up_raises_in_the_caller(app, tmp_path):
+    with pytest.raises(Misconfigured, match="no handler"):
+        EmbeddedWorker(app).start()
+    app.task(lambda: None, name="export")
+    app.on_start(lambda: 1 / 0)
+    with pytest.raises(Misconfigured, match="on_start"):
+        EmbeddedWorker(app).start()
+    with pytest.raises(RecoveryError, match="migrate"):
+        EmbeddedWorker(App(url=f"sqlite:///{tmp_path}/missing.db")).start()
+
+
+def test_4_39_a_test_runs_its_own_tasks():
+    with temporary_queue(), EmbeddedWorker(App()) as worker:
+        assert not worker.is_working
+
+
+@on_sqlite
+def test_4_39_a_worker_warns_if_the_app_is_elsewhere(app, tmp_path, caplog):
+    other = App(url=f"sqlite:///{tmp_path}/other.db")
+    for each in (app, other):
+        each.task(lambda: None, name="export")
+        Worker(app.get_queue(), each)
+        assert ("EmbeddedWorker(app)" in caplog.text) == (each is other)
+
+
+@pytest.mark.slow
+def test_4_39_an_exit_gives_grace_and_then_releases(app, database_url):
+    subprocess.run([sys.executable, "-c", EXITING, database_url], check=True, timeout=60, cwd=ROOT)
+    tasks = app.get_queue().tasks(newest=False)
+    assert ([task.state for task in tasks], tasks[0].attempts) == (["pending", "failed", "done"], 0)
+
+
+@pytest.mark.slow
+def test_4_39_a_thread_keeps_its_task_through_an_error_and_a_stop(app, caplog):
+    may_end = threading.Event()
+    slow = app.task(lambda: may_end.wait(60), name="slow")
+    quick = app.task(lambda: 1, name="quick")
+    errors = [KeyError("sec" + "ret")]
+
+    def report(_):
+        if errors:
+            raise errors.pop()
+
+    queue = app.get_queue()
+    with EmbeddedWorker(app, slots=2, grace_seconds=0, report=report) as worker:
+        slow_id = slow.send().task_id
+        quick.send()
+        wait_for(lambda: not worker.is_working)
+        assert (queue.result(quick.send().task_id, 30), worker.is_working) == (1, True)
+    assert queue.task(slow_id).state == "running"
+    may_end.set()
+    assert queue.wait(slow_id, 30).attempts == 1
+    assert "starts again in 1 s: KeyError" in caplog.text
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", [bool, handlers.should_stop, handlers.raise_if_interrupted])
+def test_4_39_a_late_result_counts_unless_the_function_was_told_to_stop(app, caplog, check):
+    @app.task(timeout_seconds=0.1, max_attempts=1)
+    def mail():
+        wait_for(lambda: handlers.current.get().interruption)
+        check()
+
+    with EmbeddedWorker(app):
+        task = app.get_queue().wait(mail.send().task_id, 30)
+    assert (task.state == "done") == ("its result counts" in caplog.text) == (check is bool)
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_39_flask_sessions_hooks_and_tracebacks(database_url, caplog, capfd):
+    site = Flask(__name__)
+    site.config["SQLALCHEMY_DATABASE_URI"] = database_url
+    db = SQLAlchemy(site)
+    jobs = App(session=db.session, principal="shop")
+    heard = []
+    export = jobs.task(lambda _: 1 / 0, name="export", session=True, max_attempts=1)
+    export.on_abandoned(lambda _, task: heard.append(task.state), session=True)
+    with site.app_context():
+        export.send()
+        with EmbeddedWorker(jobs):
+            wait_for(lambda: heard == ["failed"])
+        db.engine.dispose()
+    assert "Traceback" in caplog.text
+    assert capfd.readouterr() == ("", "")
