@@ -140,6 +140,13 @@ def test_9_24_the_applications_objects_are_never_harmed(queue, database_url, unc
         alembic_downgrade(target)
 
 
+def test_9_13_undoing_ones_own_revision_keeps_a_queue_that_is_in_use(queue, database_url, unchanged, caplog):
+    queue.send("default", {})
+    with unchanged(), in_revision(database_url):
+        alembic_downgrade("0024")
+    assert "recovery migrate --down-to 0024 --discard" in caplog.text
+
+
 @pytest.mark.slow
 def test_9_24_printed_sql(database_url, empty_url, command):
     assert "--discard" in command.run("migrate", "--down-to", "0001", "--sql").err

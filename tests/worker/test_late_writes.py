@@ -1,7 +1,9 @@
 """When a function's noted messages are written, and what it is told if that is too late (clauses 4.33 and 12.7)."""
 
+import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -10,7 +12,7 @@ from recovery import progress
 from recovery.model.exchange import Action
 from recovery.testing import sent
 from recovery.worker import Worker
-from tests.plugins.commands import wait_for
+from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
@@ -247,3 +249,22 @@ def test_4_26_an_older_report_never_replaces_a_newer_one(shop, clock, monkeypatc
     task_id = shop.queue.send(load.message()).task_id
     Worker(shop.queue, shop.app).run(once=True)
     assert shop.queue.task(task_id).progress == "new"
+
+
+@plain
+@on_sqlite
+def test_4_33_looking_for_a_foreign_key_does_not_let_another_writer_in(shop):
+    def try_to_write(_connection, _cursor, statement, *_):
+        if "pragma_foreign_key_list" in statement:
+            with closing(sqlite3.connect(shop.engine.url.database, timeout=0)) as other, suppress(sqlite3.Error), other:
+                other.execute("UPDATE jobs SET total = total + 1")
+
+    @shop.task(max_attempts=1)
+    def confirm(session):
+        task_id = mail.send("ada").task_id
+        with session.begin_nested():
+            session.execute(sa.text("UPDATE OR IGNORE jobs SET task_id = :id"), {"id": task_id})
+
+    mail = mail_of(shop.app)
+    sa.event.listen(shop.engine, "after_cursor_execute", try_to_write)
+    assert run(shop, confirm.message())[0].state == "done"

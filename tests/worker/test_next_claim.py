@@ -120,6 +120,19 @@ def test_4_26_a_task_that_a_listener_cancels_does_not_start(shop):
     assert (states, sent(shop.queue)[WARM + 1].attempts) == (["done"] * (COUNT - 1), 0)
 
 
+def test_4_26_a_task_that_an_around_hook_cancels_does_not_start(shop):
+    is_due = threading.Event()
+
+    @shop.app.around
+    @contextmanager
+    def around():
+        yield
+        if is_due.is_set():
+            shop.queue.cancel(sent(shop.queue)[WARM + 1].task_id)
+
+    assert work(shop, lambda _: is_due.set())[0] == ["done"] * (COUNT - 1)
+
+
 def test_4_26_a_stop_releases_the_next_task(shop):
     states, claimed = work(
         shop, lambda session: sa.event.listen(session, "before_commit", lambda _: shop.worker.stop())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -12,7 +13,7 @@ import sqlalchemy as sa
 from recovery.errors import Misconfigured
 from recovery.storage import backends
 from recovery.storage.database import is_unreadable, stored_revision
-from recovery.storage.log import logger
+from recovery.storage.log import logger, warn_once
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings
@@ -27,6 +28,12 @@ NEWER_TABLES: Final = (
     "that this release does not know. Remove such lines from the new script, or upgrade recovery."
 )
 IncludeName = Callable[[str | None, Any, Any], bool]
+
+DROPS_TABLES: Final = re.compile(rb"alembic_downgrade\([^)]*base")
+NO_DOWNGRADE: Final = (
+    "`alembic downgrade base` leaves the queue's tables. If your tests rely on it, add "
+    'recovery.alembic_downgrade("base") to the downgrade of the revision that first calls alembic_upgrade.'
+)
 
 
 def alembic_filter(
@@ -93,6 +100,12 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
     if reached < VERSION:
         call = MigrateRecoveryTables("upgrade", VERSION, arguments | {"from_revision": reached or None})
         script.upgrade_ops_list[-1].ops.append(call)
+    if (
+        in_scripts
+        and in_scripts < VERSION
+        and not any(DROPS_TABLES.search(file.read_bytes()) for file in _files(migration))
+    ):
+        warn_once(NO_DOWNGRADE)
     if in_scripts < VERSION:
         call = MigrateRecoveryTables("downgrade", in_scripts or BASE, arguments | {"from_revision": VERSION})
         script.downgrade_ops_list[-1].ops.append(call)
@@ -103,10 +116,13 @@ def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) ->
 
     For example, this is "0011" if the newest call is `alembic_upgrade("0011")`, and "" if there is no call.
     """
-    files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
-    calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))
+    calls = (call for file in _files(migration) if file.suffix == ".py" for call in _upgrade_calls(file))
     revisions = (_literal(call.get("revision")) for call in calls if _may_refer_to(call, tables, migration))
     return max((revision for revision in revisions if isinstance(revision, str)), default="")
+
+
+def _files(migration: MigrationContext) -> list[Path]:
+    return [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
 
 
 def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:

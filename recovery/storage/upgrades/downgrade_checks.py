@@ -32,6 +32,7 @@ NEW_WAITS: Final = {
     "0020": "t.ended_at IS NULL AND i.task_id IN (SELECT task_id FROM {prefix}task_event_waits)",
 }
 """For each revision that added a way to wait, the condition for the tasks that wait that way."""
+SNAPSHOTS: Final = ("REPEATABLE READ", "SERIALIZABLE")
 NAMED_MAX: Final = 5
 SQLITE_DEPENDENT: Final = re.compile(r"error in ((?:view|index|trigger) [^\s:]+)")
 INDEXES_ON_COLUMN: Final = sa.text(
@@ -68,6 +69,8 @@ class DowngradeChecks:
         self._check_waiting_tasks(connection)
         if dependents := list(self._dependents(connection)):
             raise _dependents_refusal(", ".join(dependents))
+        if not discard and connection.dialect.name != "sqlite" and connection.get_isolation_level() in SNAPSHOTS:
+            raise DowngradeRefused("Only READ COMMITTED shows all data that a downgrade deletes.", needs_discard=True)
         if not discard and (names := sorted(self._names_with_data(connection))):
             raise DowngradeRefused(
                 f"The downgrade to {self._target} would delete the data in {', '.join(names)}.", needs_discard=True
@@ -128,12 +131,19 @@ class DowngradeChecks:
     def _names_with_data(self, connection: sa.Connection) -> Iterator[str]:
         sources = {table: table for table in self.dropped_tables}
         for table, column in self._dropped_columns:
-            sources[f"{table}.{column}"] = f"{table} WHERE {column} IS NOT NULL"
+            sources[f"{table}.{column}"] = f"{table} WHERE {column}{'' if column == 'is_cleanup' else ' IS NOT NULL'}"
         for name, source in sources.items():
             plain_name = name.removeprefix(self._tables.prefix)
             is_bookkeeping = plain_name in BOOKKEEPING or plain_name.partition(".")[0] in BOOKKEEPING
             if not is_bookkeeping and connection.exec_driver_sql(f"SELECT 1 FROM {source} LIMIT 1").first():
                 yield name
+
+
+def check_unused(connection: sa.Connection, tables: Tables) -> None:
+    """Raise DowngradeRefused if the queue has tasks or workers. This release cannot run on older tables."""
+    for table in (tables.inbox, tables.workers):
+        if connection.exec_driver_sql(f"SELECT 1 FROM {table.name} LIMIT 1").first():
+            raise DowngradeRefused("The queue is in use, and the installed release needs them.", needs_discard=True)
 
 
 @contextmanager

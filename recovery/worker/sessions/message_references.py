@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 _IDENTIFIER: Final = r'(?:"[^"]+"|[^\W\d]\w*)'
 _SCHEMA: Final = rf"(?:{_IDENTIFIER}\.)?"
-_WRITTEN_TABLE: Final = re.compile(rf"(?i)\b(?:INTO|UPDATE)\s+({_SCHEMA}{_IDENTIFIER})")
+_WRITTEN_TABLE: Final = re.compile(rf"(?i)\b(?:INTO|UPDATE)\s+(?:ONLY\s+|OR\s+\w+\s+)?({_SCHEMA}{_IDENTIFIER})")
 _DEPENDS: Final = {
     # A deferred foreign key is checked at the commit, when the message has been written anyway.
     "postgresql": sa.text(
@@ -18,7 +18,7 @@ _DEPENDS: Final = {
         " AND confrelid = to_regclass(:inbox) AND attname = :column AND NOT condeferred)"
     ),
     "sqlite": sa.text(
-        "SELECT :name = :inbox OR EXISTS (SELECT 1 FROM pragma_foreign_key_list(:name)"
+        "SELECT EXISTS (SELECT 1 FROM pragma_foreign_key_list(:name)"
         ' WHERE lower("table") = :inbox AND lower("to") = :column)'
     ),
 }
@@ -40,6 +40,8 @@ class MessageReferences:
     def _depends(self, connection: sa.Connection, name: str, inbox: sa.Table, column: str) -> bool:
         if connection.dialect.name == "sqlite":
             name = name.rpartition(".")[2].strip('"').lower()
+            if name == inbox.name:
+                return True
         if (name, inbox, column) not in self._answers:
             inbox_name = ".".join(filter(None, (connection.schema_for_object(inbox), inbox.name)))
             parameters = {"name": name, "inbox": inbox_name, "column": column}

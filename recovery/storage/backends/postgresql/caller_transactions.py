@@ -32,7 +32,7 @@ _savepoint_counts: Final[WeakKeyDictionary[sa.Connection, int]] = WeakKeyDiction
 def state_query(*settings: str) -> str:
     """Return the query for `checked_caller`. Its last columns are `settings`, which begin with `EXACT_FLOATS`."""
     values = ", ".join(f"current_setting('{name}')" for name in ("transaction_isolation", "client_encoding", *settings))
-    return f"SELECT CAST(current_schemas(false) AS text), pg_backend_pid(), {values}"
+    return f"VALUES (CAST(current_schemas(false) AS text), pg_backend_pid(), {values})"
 
 
 def checked_caller(connection: sa.Connection, state: Sequence[Any]) -> Caller:

@@ -6,6 +6,7 @@ connection, their names collide, and one client can run another's statement with
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import closing
 from typing import Any, Final
 
@@ -58,5 +59,10 @@ def warn_if_preparing(connection: sa.Connection, process_id: int) -> None:
         warn_once(PREPARES_BEHIND_POOLER.format(arguments=PSYCOPG_ARGUMENTS))
     elif connection.dialect.driver == "asyncpg" and process_id != driver.get_server_pid():
         arguments = sqlalchemy_internals.connect_arguments(connection.engine)
-        if arguments is not None and arguments.get("prepared_statement_cache_size") != 0:
+        if arguments is not None and not _is_safe_for_asyncpg(arguments):
             warn_once(PREPARES_BEHIND_POOLER.format(arguments=ASYNCPG_ARGUMENTS))
+
+
+def _is_safe_for_asyncpg(arguments: Mapping[str, Any]) -> bool:
+    has_safe_names = arguments.get("statement_cache_size") == 0 or "prepared_statement_name_func" in arguments
+    return has_safe_names and arguments.get("prepared_statement_cache_size") == 0

@@ -24,7 +24,7 @@ SSL_MODES: Final = {"true": "require", "1": "require", "no-verify": "require", "
 """Other clients' values of `ssl` and `sslmode`. libpq itself reads `ssl=true` as `sslmode=require`."""
 BY_STRENGTH: Final = ("disable", "allow", "prefer", *TLS_MODES)
 SCHEMA_OPTIONS: Final = ("schema", "currentSchema", "search_path")
-UNKNOWN_OPTION: Final = re.compile(r'invalid connection option "(?:(\w{1,40})")?')
+UNKNOWN_OPTION: Final = re.compile(r'invalid connection option "(?:([\w-]{1,40})")?')
 INVALID_VALUE: Final = re.compile(r'invalid "?(\w+)"? value: |for connection option "(\w+)"|^bad value for (\w+)')
 UNNAMED_OPTION: Final = (
     "The URL has an option that psycopg does not recognize. Its name is not shown, because it may be part of the "
