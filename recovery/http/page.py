@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from urllib.parse import urlencode
 
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
@@ -21,7 +21,8 @@ from recovery.http.service import Service
 from recovery.http.views import bulk, lists, sending, task
 from recovery.http.views.chart import Charts
 from recovery.http.views.forms import COOKIE, checked_form, is_cross_origin, read_form
-from recovery.http.views.site import HEADERS, STATIC, Site, path_and_query, redirect
+from recovery.http.views.site import HEADERS, STATIC, Site, path_and_query, redirect, root_of
+from recovery.http.views.visitors import visitor_of
 from recovery.model.messages import Access
 
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
@@ -49,6 +50,17 @@ class Page:
     def routes(self) -> list[Route | Mount]:
         """Return the Starlette routes of the web interface."""
         return [
+            *self.views(),
+            Route("/send", self._require_sign_in(sending.show)),
+            Route("/send", self._require_sign_in(sending.send), methods=["POST"]),
+            Route("/login", self.login, methods=["GET", "POST"]),
+            Route("/login/{code}", self.login_once, methods=["GET"]),
+            Route("/logout", self.logout, methods=["POST"]),
+        ]
+
+    def views(self) -> list[Route | Mount]:
+        """Return the routes that a mounted page has too."""
+        return [
             Route("/", self._require_sign_in(partial(lists.overview, Charts(self._site)))),
             Route("/questions", self._require_sign_in(lists.list_questions)),
             Route("/tasks", self._require_sign_in(lists.list_tasks)),
@@ -56,12 +68,8 @@ class Page:
             Route("/tasks/{task:path}", self._require_sign_in(task.act), methods=["POST"]),
             Route("/all/{action}", self._require_sign_in(bulk.confirm)),
             Route("/all/{action}", self._require_sign_in(bulk.act), methods=["POST"]),
-            Route("/send", self._require_sign_in(sending.show)),
-            Route("/send", self._require_sign_in(sending.send), methods=["POST"]),
             Route("/queues", self._require_sign_in(lists.change_queue), methods=["POST"]),
-            Route("/login", self.login, methods=["GET", "POST"]),
-            Route("/login/{code}", self.login_once, methods=["GET"]),
-            Route("/logout", self.logout, methods=["POST"]),
+            Route("/schedules", self._require_sign_in(lists.run_schedule), methods=["POST"]),
             Mount("/static", StaticFiles(directory=STATIC)),
         ]
 
@@ -71,12 +79,10 @@ class Page:
         async def answer(request: Request) -> Response:
             access = None
             try:
-                access = await self._service.access_of(request.cookies.get(COOKIE, ""))
-                # Make htmx load the sign-in page in full, instead of swapping it into the current page.
-                if access is None and "hx-request" in request.headers:
-                    return Response(headers=HEADERS | {"HX-Redirect": login_path(path_and_query(request))})
+                visitor = visitor_of(request)
+                access = visitor.access if visitor else await self._service.access_of(request.cookies.get(COOKIE, ""))
                 if access is None:
-                    return redirect(login_path(path_and_query(request)))
+                    return to_sign_in(request, root_of(request) + login_path(path_and_query(request)))
                 return await show(self._site, request, access)
             except (RecoveryError, Problem) as error:
                 return await self._error(request, error, access)
@@ -85,7 +91,12 @@ class Page:
 
     async def _error(self, request: Request, error: RecoveryError | Problem, access: Access | None = None) -> Response:
         problem = problem_of(error)
-        return await self._site.render("error", request, access, problem.status, problem=problem)
+        is_outage = problem.status == 503 and request.method == "GET"
+        response = await self._site.render(
+            "error", request, access, problem.status, problem=problem, is_outage=is_outage
+        )
+        response.headers.update({"Refresh": "5"} if is_outage else {})
+        return response
 
     async def login(self, request: Request) -> Response:
         """Show the sign-in form or, on POST, store its token in a cookie and redirect to the requested page."""
@@ -125,9 +136,16 @@ class Page:
             fields = await checked_form(request)
         except Problem as error:
             return await self._error(request, error)
-        response = redirect(login_path(fields.get("next")))
-        response.delete_cookie(COOKIE)
+        response = redirect(request, login_path(fields.get("next")))
+        response.delete_cookie(COOKIE, path=root_of(request) or "/")
         return response
+
+
+def to_sign_in(request: Request, url: str) -> Response:
+    """Redirect to a sign-in page. htmx must load it in full, instead of swapping it into the current page."""
+    if "hx-request" in request.headers:
+        return Response(headers=HEADERS | {"HX-Redirect": url})
+    return RedirectResponse(url, 303, HEADERS)
 
 
 def safe_redirect_path(path: str | None) -> str:
@@ -147,7 +165,15 @@ def sign_in_response(request: Request, token: str, next_path: str = "/") -> Resp
     The cookie is SameSite=Lax, so browsers send it with links from other sites, but not with their form posts. GET
     requests must therefore never change anything.
     """
-    response = redirect(next_path)
+    response = redirect(request, next_path)
     is_secure = request.url.scheme == "https"
-    response.set_cookie(COOKIE, token, max_age=int(SIGNED_IN_SECONDS), httponly=True, samesite="lax", secure=is_secure)
+    response.set_cookie(
+        COOKIE,
+        token,
+        max_age=int(SIGNED_IN_SECONDS),
+        path=root_of(request) or "/",
+        httponly=True,
+        samesite="lax",
+        secure=is_secure,
+    )
     return response

@@ -8,7 +8,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.operations.sampling import Sampler, complete_sample, is_work
+from recovery.operations.sampling import Sampler, complete_sample, first_due_at, is_work
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.time_ranges import number_range
@@ -25,7 +25,7 @@ SAMPLES: Final = 2_000
 
 @dataclass(slots=True)
 class ActivityInterval:
-    """Statistics on the tasks that ended in one time interval.
+    """Statistics on the tasks that arrived and ended in one time interval.
 
     `claimed` is how many of them reached a worker, and `waited_seconds` is how long those had queued in total.
     """
@@ -36,6 +36,7 @@ class ActivityInterval:
     claimed: int = 0
     waited_seconds: float = 0.0
     failed_attempts: int = 0
+    arrived: int = 0
 
     @property
     def mean_wait_seconds(self) -> float:
@@ -54,7 +55,7 @@ class Activity:
 
     @property
     def total(self) -> ActivityInterval:
-        names = ("done", "failed", "claimed", "waited_seconds", "failed_attempts")
+        names = ("done", "failed", "claimed", "waited_seconds", "failed_attempts", "arrived")
         sums = {name: sum(getattr(interval, name) for interval in self.intervals) for name in names}
         return ActivityInterval(self.intervals[0].start, **sums)
 
@@ -87,6 +88,14 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
         rows = [row for row in connection.execute(_grouped(sample.restrict(recent))) if row.state in sampled]
         result.is_estimate |= sample.is_estimate and bool(rows)
         groups += rows
+    due_at = first_due_at(settings.tables)
+    arrivals = sa.select(rounded_down((due_at - start) / interval_seconds).label("slot"))
+    arrivals = arrivals.where(tasks.c.available_at + 0 >= start, due_at.between(start, now), is_work(tasks))
+    for sample in samples:
+        due = sample.restrict(arrivals).subquery().c
+        for row in connection.execute(sa.select(due.slot, sa.func.sum(due.weight).label("tasks")).group_by(due.slot)):
+            result.intervals[min(row.slot, count - 1)].arrived += round(row.tasks)
+            result.is_estimate |= sample.is_estimate
     for seconds, task in sampler.retried_attempts(samples, start, EXACT_TASKS):
         result.intervals[min(seconds // interval_seconds, count - 1)].failed_attempts += round(task.weight)
         result.is_estimate |= task.weight != 1

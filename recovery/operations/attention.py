@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -32,7 +31,7 @@ from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
 from recovery.operations.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.failure_groups import FailureGroups
-from recovery.operations.listing import list_queues
+from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
 from recovery.operations.workload_statistics import WorkloadSql
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX, WebhookSql
@@ -73,6 +72,19 @@ SKIPS_MIN: Final = 3
 NEARLY_FULL: Final = 0.9
 """The share of its backlog limit from which a queue is reported."""
 LARGE_TASKS: Final = 50_000
+LARGE_BACKLOG: Final = 200
+AFTER_FAILURES: Final = "tasks have failed in a row"
+STOPPING: Final = "it is stopping"
+OWN_REASONS: Final = (
+    "it was suspended",
+    "a handler has outlived",
+    "its process has had",
+    "it runs a task alone",
+    "it makes room",
+    "of its results wait for",
+)
+"""Parts of the reasons that workers of all releases give for pauses that `unpause` does not end."""
+RESUMES: Final = "Fix the cause, and they resume by themselves"
 SUCCESS_SECONDS: Final = 600
 OUTAGE_FAILURES: Final = 5
 SUCCESSES_PER_RETRY: Final = 10
@@ -107,6 +119,7 @@ class Obstacle(NamedTuple):
 
     The command for starting a worker depends on the waiting tasks, so the caller builds it.
     """
+    can_unpause: bool = False
 
 
 def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
@@ -117,8 +130,8 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     finder = _ConcernFinder(Unit(connection, settings))
     if sender is not None:
         return Overview(finder.now, tuple(finder.failures(checked_text(sender, "sender"))))
-    queues = list_queues(connection, settings, with_ended=False)
-    workers = [worker for worker in WorkerSql(Unit(connection, settings)).seen() if worker.is_alive]
+    queues = queues_of(finder.workload.open, with_ended=False)
+    workers = [worker for worker in WorkerSql(finder.unit).seen(finder.workload.open.may_be_running) if worker.is_alive]
     to_deliver, reply_concerns = finder.replies()
     backlogs = Backlogs(finder.workload)
     served = [status for status in queues if obstacle(status, workers) is None]
@@ -147,7 +160,10 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *finder.skipping_schedules(),
     )
     attention = tuple(sorted(concerns, key=_urgency))
-    return Overview(finder.now, attention, tuple(queues), tuple(workers), to_deliver, finder.is_large())
+    large = [
+        backlogs.summary(status, is_served=status in served) for status in queues if status.waiting >= LARGE_BACKLOG
+    ]
+    return Overview(finder.now, attention, tuple(queues), tuple(workers), to_deliver, finder.is_large(), tuple(large))
 
 
 def _urgency(concern: Concern) -> tuple[int, int]:
@@ -158,7 +174,9 @@ def _urgency(concern: Concern) -> tuple[int, int]:
 def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle | None:
     """Return the reason why no worker is claiming a queue's tasks, or None if the queue is being served."""
     if status.paused is not None:
-        return Obstacle(kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue))
+        return Obstacle(
+            kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue), can_unpause=True
+        )
     serving = [worker for worker in workers if worker.is_alive and status.queue in worker.queues]
     if not serving:
         # A program that calls `claim` directly is not listed as a worker, but has running tasks.
@@ -168,7 +186,15 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
         return None
     first = min(pauses.values(), key=lambda pause: pause.until or math.inf)
     who = "its worker is" if len(serving) == 1 else f"its {len(serving)} workers are"
-    return Obstacle(kinds.WORKERS_PAUSED, f"{who} {pause_text(first)}", suggested("unpause", status.queue))
+    reason = f"{who} {pause_text(first)}"
+    if first.reason == STOPPING:
+        return Obstacle(kinds.WORKERS_PAUSED, reason)
+    if AFTER_FAILURES in first.reason:
+        command = suggested("list", queue=status.queue)
+        return Obstacle(kinds.WORKERS_PAUSED, f"{reason.rstrip('.')}. {RESUMES}", command, can_unpause=True)
+    if any(part in first.reason for part in OWN_REASONS):
+        return Obstacle(kinds.WORKERS_PAUSED, f"{reason}. This pause ends by itself", suggested("watch"))
+    return Obstacle(kinds.WORKERS_PAUSED, reason, suggested("unpause", status.queue), can_unpause=True)
 
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
@@ -196,7 +222,7 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], bac
             about_key = f", most of them for the key {keys[0].key!r}" if is_mostly_one_key else ""
             sentence = f"{backlog.size} waiting in {status.queue!r}{about_key}, but {why.reason}"
             command = why.command or backlogs.worker_command(status.queue)
-            yield Concern(why.kind, backlog.size, sentence, command, status.queue)
+            yield Concern(why.kind, backlog.size, sentence, command, status.queue, can_unpause=why.can_unpause)
 
 
 def _ignored_limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
@@ -248,6 +274,8 @@ class _ConcernFinder(Sql):
         super().__init__(unit)
         self.workload = WorkloadSql(unit)
         self.now = self.workload.now
+        self._has_returned = self.workload.open.may_have_returned
+        self._is_retrying = has_state(self.tables, states.RETRYING) & self._has_returned
 
     def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
         """Report the number of open questions for each person who has any."""
@@ -264,21 +292,17 @@ class _ConcernFinder(Sql):
         """Report the task functions that workers have paused, as after repeated failures, and how many tasks wait."""
         if not any(status.waiting or status.later for status in queues):
             return {}
-        is_held = is_put_off(self.tables, Declined.PAUSED)
+        is_held = is_put_off(self.tables, Declined.PAUSED) & self._has_returned
         tasks = self.tables.tasks
         # After `unpause`, all of these tasks are claimable.
         is_still_held = (tasks.c.available_at + 0 > self.now) & is_held
         subjects = sa.select(tasks.c.queue, function_name(self.tables)).where(is_still_held).distinct()
         rows: Any = self.execute(subjects).all()
-        counts = Counter(row.queue for row in rows)
-        return {
-            (queue, function): self._held(queue, function, is_held, has_others=counts[queue] > 1)
-            for queue, function in sorted(rows, key=str)
-        }
+        return {(queue, function): self._held(queue, function, is_held) for queue, function in sorted(rows, key=str)}
 
-    def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool], *, has_others: bool) -> Concern:
+    def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool]) -> Concern:
         tasks = self.tables.tasks
-        is_member = self._matches_subject((queue, function))
+        is_member = self._has_returned & self._matches_subject((queue, function))
         is_retrying = has_state(self.tables, states.RETRYING) & is_member
         was_given_back = in_state(tasks, states.PENDING) & is_member & (is_retrying | is_held)
         rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or _RowSummary(0, (), "")
@@ -288,14 +312,15 @@ class _ConcernFinder(Sql):
         seconds = self._next_trial_at(is_member, is_held) - self.now
         trial = f"in {ago(seconds)}" if seconds >= 1 else "due"
         behind = self._blocked_behind(was_given_back)
-        held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
-        held += f", and {behind} more wait for their keys" if behind else ""
-        share = f". {'About ' * groups[0].is_estimate}{groups[0].count} of them" if groups[1:] else ""
-        sentence = f"{held}, next trial {trial}{share}: {short_error(error)}"
-        if has_others:
-            sentence = f"{sentence.rstrip('.')}. Unpausing {queue!r} also resumes its other paused functions"
-        count = rows.total + behind
-        return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
+        held = f"{rows.total} held by a pause" + (f", and {behind} more wait for their keys" if behind else "")
+        share = f" ({'about ' * groups[0].is_estimate}{groups[0].count} tasks)" if groups[1:] else ""
+        cause = f"{subject_of(function, queue)}: {short_error(error).rstrip('.')}{share}"
+        sentence = f"{cause}. {held}, next trial {trial}. {RESUMES}"
+        example_id = groups[0].task_id if groups else next(iter(rows.task_ids), "")
+        command = suggested("show", example_id[:12])
+        return Concern(
+            Declined.PAUSED.value, rows.total + behind, sentence, command, queue, rows.task_ids, can_unpause=True
+        )
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
         """Count the blocked tasks whose key is held by a task that matches `is_holder`."""
@@ -322,7 +347,7 @@ class _ConcernFinder(Sql):
         if not any(status.waiting or status.later for status in queues):
             return
         tasks = self.tables.tasks
-        is_unknown = is_put_off(self.tables, Declined.UNKNOWN)
+        is_unknown = is_put_off(self.tables, Declined.UNKNOWN) & self._has_returned
         if rows := self._rows(tasks, is_unknown, tasks.c.claimed_at.desc(), of_last_attempt(self.tables, "reason")):
             command = suggested("show", rows.task_ids[0][:12])
             yield rows.concern(Declined.UNKNOWN.value, f"{rows.total} put off by workers", command)
@@ -362,7 +387,7 @@ class _ConcernFinder(Sql):
             yield from self._grouped(state, is_recent_failure, f"{verb} in the last {BAD_END_HOURS} hours", command)
         # Omit the retries of the paused functions in `held`, because the pause is reported separately.
         left_out = {*held, *self._with_few_retries(is_wanted)}
-        is_retried = sa.and_(is_wanted, *(~self._matches_subject(subject) for subject in left_out))
+        is_retried = sa.and_(self._has_returned, is_wanted, *(~self._matches_subject(subject) for subject in left_out))
         command = suggested("list", state=states.RETRYING)
         yield from self._grouped(states.RETRYING, is_retried, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
@@ -371,7 +396,7 @@ class _ConcernFinder(Sql):
         """Yield the task functions that fail so rarely that their automatic retries are not worth reporting."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
-        subjects = retries.where(has_state(self.tables, states.RETRYING), is_wanted).subquery().c
+        subjects = retries.where(self._is_retrying, is_wanted).subquery().c
         counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
         done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
         for queue, function, count in counts:
@@ -383,7 +408,7 @@ class _ConcernFinder(Sql):
     def _only_fails(self, subject: Subject, is_member: sa.ColumnElement[bool]) -> bool:
         """Return whether several tasks have failed since a function's last success, as in an outage."""
         failed_at = last_failed_at(self.tables).label("failed_at")
-        starts = sa.select(failed_at).where(has_state(self.tables, states.RETRYING), is_member)
+        starts = sa.select(failed_at).where(self._is_retrying, is_member)
         since = self.execute(starts.order_by(failed_at.desc()).offset(OUTAGE_FAILURES - 1).limit(1)).scalar()
         return since is not None and not self.workload.done_counts(self.now - since + 1).get(subject)
 
@@ -393,7 +418,7 @@ class _ConcernFinder(Sql):
         Return 0 if they are too few to be worth reporting.
         """
         tasks = self.tables.tasks
-        count = self._blocked_behind(has_state(self.tables, states.RETRYING) & (tasks.c.attempts > 1) & is_wanted)
+        count = self._blocked_behind(self._is_retrying & (tasks.c.attempts > 1) & is_wanted)
         return count if count >= BEHIND_TASKS_MIN else 0
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:

@@ -6,6 +6,7 @@ The waiting tasks form a backlog, which is reported if it keeps growing or if ta
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
@@ -16,7 +17,7 @@ from recovery.model import overview as kinds
 from recovery.model import states
 from recovery.model.durations import ago
 from recovery.model.messages import QueueStatus, WorkerStatus
-from recovery.model.overview import Concern
+from recovery.model.overview import Concern, LargeBacklog
 from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import busy_text, slots_of
@@ -92,6 +93,18 @@ class Backlogs(Sql):
                 cause, command = self._cause(status, backlog, largest_key, workers, factor)
                 yield Concern(kind, count, f"{sentence}. {cause[0].upper()}{cause[1:]}", command, status.queue)
                 return
+
+    def summary(self, status: QueueStatus, *, is_served: bool) -> LargeBacklog:
+        """Name the function that makes up most of a queue's claimable tasks, and estimate how long they will take."""
+        tasks = self.tables.tasks
+        sample = sa.select(function_name(self.tables)).select_from(tasks)
+        counts = Counter(self.execute(sample.where(self._workload.open.is_sampled(status.queue))).scalars())
+        function = next((name for name, count in counts.items() if 2 * count > counts.total()), None)
+        # Before the backlog began, the workers may have been idle. And more of them may have just been started.
+        waited = self.now - (status.oldest_at or self.now)
+        periods = {min(waited, MINUTE), min(waited, RECENT_SECONDS)} if is_served and waited >= STEP_SECONDS else ()
+        rate = max((self._workload.start_rate(status.queue, seconds) for seconds in periods), default=0.0)
+        return LargeBacklog(status.queue, status.waiting, function, status.waiting / rate if rate else None)
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
         """Return the backlog of the whole queue, followed by separate backlogs for up to two keys.
@@ -210,11 +223,15 @@ class Backlogs(Sql):
         history = BacklogHistory(self.now - backlog.oldest_at)
         since = waiting_since(self.tables)
         last_number = self._workload.last_number
-        first_waiting = last_number
-        for is_waiting in self._waiting(queue, backlog.key):
-            self._add(history, complete_sample(tasks, is_waiting), since, sa.cast(sa.null(), sa.Double), sa.true())
-            lowest = self.execute(sa.select(sa.func.min(tasks.c.number + 0)).where(is_waiting)).scalar()
-            first_waiting = min(first_waiting, lowest or last_number)
+        is_blocked = self._waiting(queue, backlog.key)[0]
+        self._add(history, complete_sample(tasks, is_blocked), since, sa.cast(sa.null(), sa.Double), sa.true())
+        first_waiting = (
+            self.execute(sa.select(sa.func.min(tasks.c.number + 0)).where(is_blocked)).scalar() or last_number
+        )
+        for group in self._workload.open.claimable(queue) if backlog.key is None else ():
+            history.add(group.open, group.age, None)
+            first_waiting = min(first_waiting, group.first_number)
+        first_waiting = min(first_waiting, last_number)
         is_member = (tasks.c.queue.concat("") == queue) & is_work(tasks)
         if backlog.key is not None:
             is_member &= tasks.c.key.concat("") == backlog.key
@@ -300,8 +317,10 @@ class Backlogs(Sql):
         tasks = self.tables.tasks
         conditions = self._waiting(status.queue, backlog.key)
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]
-        is_at_risk = tasks.c.deadline + 0 < self.now + min(backlog.size / rate, forecast.seconds)
-        if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
+        safe_from = self.now + min(backlog.size / rate, forecast.seconds)
+        claimable = self._workload.open.claimable(status.queue) if backlog.key is None else ()
+        blocked_at_risk = sa.select(sa.exists().where(in_time[0], tasks.c.deadline + 0 < safe_from))
+        if not (any(group.first_deadline < safe_from for group in claimable) or self.execute(blocked_at_risk).scalar()):
             return 0
         # `line` is the key that a task waits for, or NULL for a claimable task.
         line = sa.case((tasks.c.state == states.BLOCKED, tasks.c.key)).label("line")

@@ -13,13 +13,11 @@ from recovery.model import states
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.repositories.sql.common import Sql
+from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
-from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
-from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import Tables, in_state, is_parked, is_running
+from recovery.storage.schema import Tables, in_state, is_parked
 from recovery.storage.settings import Settings
 
 MATCHES_MAX: Final = 10
@@ -28,38 +26,31 @@ ID_CHARACTERS_MIN: Final = 8
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:
     """Return the task counts of each queue. With `with_ended=False`, ended tasks are not counted, which is faster."""
-    tasks = settings.tables.tasks
-    repository = Sql(Unit(connection, settings))
-    is_claimed = is_running(tasks) & (tasks.c.lease_until > NOW_ONCE)
-    is_waiting = sa.not_(is_claimed) & (tasks.c.available_at <= NOW_ONCE)
-    count = sa.func.count()
-    counted = sa.select(
-        tasks.c.queue,
-        count.label("open"),
-        count.filter(is_claimed).label("running"),
-        count.filter(is_waiting).label("waiting"),
-        sa.func.min(waiting_since(settings.tables)).filter(is_waiting).label("oldest_at"),
-    )
-    rows = repository.execute(counted.where(in_state(tasks, *states.TASK_ACTIVE)).group_by(tasks.c.queue))
-    queues = {row.queue: row for row in rows}
-    parked = _parked_counts(connection, tasks)
-    ended = _ended_counts(connection, settings.tables) if with_ended else {}
-    paused = WorkerSql(Unit(connection, settings)).pauses()
-    limits = LimitSql(Unit(connection, settings)).all()
+    return queues_of(OpenTasks(Unit(connection, settings)), with_ended=with_ended)
+
+
+def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
+    """Return the task counts of each queue, given its pending and running tasks."""
+    parked = _parked_counts(open_tasks.connection, open_tasks.tables.tasks)
+    ended = _ended_counts(open_tasks.connection, open_tasks.tables) if with_ended else {}
+    paused = WorkerSql(open_tasks.unit).pauses()
+    limits = LimitSql(open_tasks.unit).all()
+    names = sorted({*open_tasks.by_queue, *parked, *ended, *paused, *limits})
     return [
         QueueStatus(
             queue=name,
-            waiting=row.waiting if row else 0,
-            later=row.open - row.running - row.waiting if row else 0,
-            running=row.running if row else 0,
+            waiting=sum(row.waiting for row in rows),
+            later=sum(row.open - row.running - row.waiting for row in rows),
+            retrying=sum(row.retrying for row in rows),
+            running=sum(row.running for row in rows),
             ended=ended.get(name, (0, 0))[0],
             events=ended.get(name, (0, 0))[1],
-            oldest_at=row.oldest_at if row else None,
+            oldest_at=min((row.oldest_at for row in rows if row.waiting), default=None),
             paused=paused.get(name),
             limit=limits.get(name),
             **parked.get(name, {}),
         )
-        for name, row in ((name, queues.get(name)) for name in sorted({*queues, *parked, *ended, *paused, *limits}))
+        for name, rows in ((name, open_tasks.by_queue.get(name, [])) for name in names)
     ]
 
 

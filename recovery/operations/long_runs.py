@@ -40,7 +40,8 @@ class LongRuns(Sql):
     def concerns(self) -> Iterator[Concern]:
         """Report the hung tasks, as one problem per task function. Tasks without a function are grouped by queue."""
         tasks = self.tables.tasks
-        for rows, usually in self._hung_tasks(is_running(tasks) & has_state(self.tables, states.RUNNING)):
+        is_live = is_running(tasks) & has_state(self.tables, states.RUNNING) & self._workload.open.may_be_running
+        for rows, usually in self._hung_tasks(is_live):
             duration = self._duration_text(rows[0])
             sentence = f"{len(rows)} running for {'up to ' if rows[1:] else ''}{duration}, but {usually}"
             task_ids = tuple(row.task_id for row in rows[:EXAMPLES_MAX])

@@ -80,7 +80,7 @@ class Sampler(Sql):
             yield _thin_sample(tasks, probes, strides, first)
 
     def retried_attempts(
-        self, samples: Iterable[Sample], since: float, exact_count: int, *columns: Any
+        self, samples: Iterable[Sample], since: float, exact_count: int, *columns: Any, narrowing: Iterable[Any] = ()
     ) -> list[tuple[int, Any]]:
         """Return each attempt that failed without ending its task: its seconds after `since`, and its task's row."""
         tasks = self.tables.tasks
@@ -93,7 +93,7 @@ class Sampler(Sql):
         rows = sa.select(seconds.scalar_subquery().label("seconds"), *columns).where(has_entries, is_recent)
         task_rows: list[Any] = []
         # A sample would miss the few tasks that are still in trouble, so read them all unless there are too many.
-        is_retrying = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0)
+        is_retrying = sa.and_(in_state(tasks, states.PENDING), tasks.c.attempts > 0, *narrowing)
         for is_troubled in (is_retrying, in_state(tasks, *states.TASK_BAD_ENDS)):
             exact = self.execute(complete_sample(tasks, is_troubled).restrict(rows).limit(exact_count + 1)).all()
             if len(exact) <= exact_count:

@@ -15,6 +15,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
+from recovery.operations.open_tasks import OpenTasks
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import longest_earlier_run
@@ -78,7 +79,8 @@ class FunctionRuns:
 def workload(connection: sa.Connection, settings: Settings) -> Workload:
     """Return each queue's throughput over the last minute, and each function's statistics over the last hour."""
     unit = Unit(connection, settings)
-    return WorkloadSql(unit).workload(WorkerSql(unit).seen())
+    statistics = WorkloadSql(unit)
+    return statistics.workload(WorkerSql(unit).seen(statistics.open.may_be_running))
 
 
 class WorkloadSql(Sql):
@@ -103,6 +105,19 @@ class WorkloadSql(Sql):
             may_be_missed = not ended[name] and any(sample.is_estimate for sample in self._samples)
             queues.append(QueueFlow(name, *counts, count, busy, is_estimate or may_be_missed))
         return Workload(self.now, tuple(queues), tuple(self._functions()), tuple(sorted(self.deleted_until)))
+
+    @cached_property
+    def open(self) -> OpenTasks:
+        """The pending and running tasks."""
+        return OpenTasks(self.unit)
+
+    def start_rate(self, queue: str, seconds: float) -> float:
+        """Return how many tasks of a queue have started per second in the last `seconds`."""
+        tasks = self.tables.tasks
+        has_started = (tasks.c.claimed_at > self.now - seconds, tasks.c.state != states.PENDING)
+        started = sa.select(tasks.c.number).where(tasks.c.queue.concat("") == queue, *has_started)
+        totals = (sa.select(sa.func.sum(sample.restrict(started).subquery().c.weight)) for sample in self._samples)
+        return float(sum(self.execute(total).scalar() or 0 for total in totals)) / seconds
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
@@ -195,7 +210,9 @@ class WorkloadSql(Sql):
             if function is not None:
                 functions[function].add(state, seconds, weight)
         name = function_name(self.tables)
-        for _, task in Sampler(self.unit).retried_attempts(self._samples, self.now - HOUR, EXACT_TASKS, name):
+        for _, task in Sampler(self.unit).retried_attempts(
+            self._samples, self.now - HOUR, EXACT_TASKS, name, narrowing=[self.open.may_have_returned]
+        ):
             if task.function is not None:
                 functions[task.function].failed_attempts += task.weight
                 is_estimate |= task.weight != 1
@@ -226,10 +243,14 @@ class WorkloadSql(Sql):
         tops = [self.last_number]
         # In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
         if self.last_number - self.first_number >= EXACT_TASKS:
-            running = self.connection.execute(sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks)))
+            numbers = sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks), self.open.may_be_running)
+            running = self.connection.execute(numbers)
             newest = Counter[str]()
             for name, number in running:
                 newest[name] = max(newest[name], number)
+            for name in self.open.by_queue.keys() - newest.keys():  # A limit can leave a queue without a running task.
+                if claimable := self.open.claimable(name):
+                    newest[name] = min(row.first_number for row in claimable)
             for _, number in newest.most_common():
                 if tops[-1] - number > EXACT_TASKS / 2 and len(tops) <= BACKLOGS_MAX:
                     tops.append(number)

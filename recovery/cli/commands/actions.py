@@ -32,7 +32,7 @@ from recovery.cli.output.terminal import error_text, wrapped
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import quoted_label
-from recovery.model.states import CANCELLED, DEAD
+from recovery.model.states import CANCELLED, DEAD, TASK_ENDED
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
 from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry
@@ -42,6 +42,7 @@ OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. Implied when there is no terminal.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
 FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
+Now = Annotated[bool, typer.Option("--now", help="Run at once, without waiting for a delay or a backoff.")]
 ExpiresIn = Annotated[
     float | None,
     duration_option(
@@ -64,6 +65,7 @@ def retry(
     *,
     task_id: OneTask = None,
     wanted: Filter,
+    now: Now = False,
     from_start: FromStart = False,
     expires_in: ExpiresIn = None,
     budget_usd: NewBudget = None,
@@ -88,16 +90,21 @@ def retry(
             task = (latest_retry(queue, explanation.task) or explanation).task
             has_warned = warn_before_retry(queue, {task.task_id: quoted_label(task)}, from_start=from_start)
             names = single_task_label(task, dry_run=dry_run)
+            is_open = task.ended_at is None
             if has_warned:
                 ask_to_continue(yes=yes)
         else:
             if not (dry_run or is_service(database.url)):
                 queue.reconcile()  # If no worker is running, overdue tasks have not been expired yet.
-            names = retryable(queue, wanted)
+            is_open = wanted.state not in TASK_ENDED
+            names = labels_of(matching_tasks(queue, wanted)) if now and is_open else retryable(queue, wanted)
             warn_before_retry(queue, names, from_start=from_start)
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
         def run_again(batch: Sequence[str]) -> Lines:
+            if now and is_open:
+                yield run_now(queue, batch[0], names[batch[0]], by, why, as_json=as_json)
+                return
             if task_id is None:
                 acks = queue.retry_batch(batch, by, why, only_named=True, **options)
             else:
@@ -106,11 +113,21 @@ def retry(
                 if isinstance(ack, RecoveryError):
                     yield ack
                     continue
+                if now:
+                    queue.run_now(ack.task_id, by, why)  # A retry can inherit a delay.
+                hint = "  (--now ends its delay)" if ack.duplicate and not now else ""
                 text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}"
-                yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}"
+                yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}{hint}"
 
         # The service commits each retry separately, so use batches of one to print every committed retry.
-        run_in_batches(list(reversed(names)), run_again, 1 if is_service(database.url) else RETRY_BATCH)
+        run_in_batches(list(reversed(names)), run_again, 1 if now or is_service(database.url) else RETRY_BATCH)
+
+
+def run_now(queue: Queue, task_id: str, name: str, by: str | None, why: str | None, *, as_json: bool) -> str:
+    """End an open task's delay, and return the line to print."""
+    was_delayed = queue.run_now(task_id, by, why)
+    text = f"{'due now' if was_delayed else 'not delayed'}  {task_id[:ID_CHARACTERS]}  {name}"
+    return json.dumps({"task_id": task_id, "was_delayed": was_delayed}) if as_json else text
 
 
 def cancel(

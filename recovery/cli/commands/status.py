@@ -84,6 +84,7 @@ def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
         "workers": [asdict(worker) for worker in queue.workers()],
         "replies_to_deliver": current.replies_to_deliver,
         "workload": asdict(queue.workload()),
+        "backlogs": [asdict(backlog) for backlog in current.backlogs],
         "attention": [asdict(concern) for concern in current.attention],
     }
 
@@ -96,6 +97,7 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
     lines = queue_lines(queue.queues() if totals else current.queues, current.as_of, totals=totals)
+    lines += [wrapped(one_line(str(backlog))) for backlog in current.backlogs]
     lines += [describe_limit(status) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")

@@ -99,6 +99,12 @@ async def retry(
     return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
 
 
+@routes.add("POST", "/tasks/{task}/run-now", {200: ("Whether it was delayed.", object_of({"was_delayed": BOOLEAN}))})
+def run_now(context: Context, task: VisibleTask, why: Why = None) -> Response:
+    """End a task's delay or backoff. Requires an operator's token."""
+    return JsonResponse({"was_delayed": context.queue.run_now(task.task_id, actor(context.access), why)})
+
+
 @routes.add("GET", "/retry-warnings/{task}", {200: ("The warnings, if any.", object_of(WARNINGS))})
 def show_retry_warnings(
     context: Context,

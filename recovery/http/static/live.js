@@ -48,6 +48,8 @@ document.addEventListener("htmx:afterSwap", () => {
 
 document.addEventListener("htmx:afterRequest", ({ detail }) => {
   document.getElementById("offline").hidden = detail.xhr.status === 200;
+  const cause = detail.xhr.status === 503 ? "the database is unavailable" : "its last request failed";
+  document.querySelector("#offline span").textContent = cause;
 });
 
 // On a phone, the filters would fill the first screen.

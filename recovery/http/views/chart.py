@@ -64,7 +64,7 @@ class Charts:
 
 def _scaled(period: str, counted: Activity) -> Chart:
     intervals = counted.intervals
-    highest = max(interval.done + max(interval.failed, interval.failed_attempts) for interval in intervals)
+    highest = max(max(each.arrived, each.done + max(each.failed, each.failed_attempts)) for each in intervals)
     round_numbers = (digit * 10**power for power in itertools.count() for digit in (2, 4, 6, 8, 10))
     return Chart(
         period,

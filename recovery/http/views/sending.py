@@ -48,7 +48,7 @@ async def send(site: Site, request: Request, access: Access) -> Response:
         problem = problem_of(error)
         values: dict[str, Any] = {"fields": fields, "queues": access.sends_to, "problem": problem}
         return await site.render("send", request, access, problem.status, any_queue=any_queue, **values)
-    return redirect(f"/tasks/{ack.task_id}")
+    return redirect(request, f"/tasks/{ack.task_id}")
 
 
 def _payload(fields: dict[str, str]) -> Any:

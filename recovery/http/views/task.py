@@ -17,8 +17,9 @@ from recovery.http.views.tree import tree_of
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import Access, Task
-from recovery.model.states import ASKED, DEAD, DONE, HOP_LIMIT, TASK_ENDED, TASK_OPEN
+from recovery.model.states import ASKED, BLOCKED, DEAD, DONE, HOP_LIMIT, PENDING, TASK_ENDED, TASK_OPEN
 from recovery.model.validation import checked_comment
+from recovery.model.workflows.steps import StepKind
 from recovery.queue.resolve_warnings import warnings_of_result
 
 CHAIN_MAX: Final = 1_000
@@ -33,6 +34,8 @@ async def show(site: Site, request: Request, access: Access) -> Response:
     chain = [part for member in stored if (part := visible_part(member, access))] or [task]
     is_own = access.operates or task.sender == access.name
     is_spent = story.cost is not None and story.cost.is_spent
+    is_delayed = task.state in (PENDING, BLOCKED) and task.available_at > story.as_of
+    is_asleep = task.attempts == 0 and any(step.kind == StepKind.SLEEP for step in story.steps[-1:])
     # After answering, the user lands on the question's page. Show no other question there, so that a double tap cannot
     # answer it by accident.
     candidates = [task] if task.is_question else chain
@@ -46,6 +49,7 @@ async def show(site: Site, request: Request, access: Access) -> Response:
         "result_warnings": await service.call(warnings_of_result, service.queue, story) if access.operates else (),
         "is_cut": len(chain) == CHAIN_MAX,
         "can": {
+            "run_now": access.operates and is_delayed and not is_asleep,
             "cancel": is_own and task.state in TASK_OPEN,
             "retry": is_own and can_retry(task, access) and (access.operates or not is_spent),
             "resolve": access.operates and can_resolve(task),
@@ -89,6 +93,8 @@ async def act(site: Site, request: Request, access: Access) -> Response:
         case "resolve":
             resolved = await call(queue.resolve, task_id, _result_of(fields), by=by, why=why)
             task_id = resolved.request or next(iter(resolved.failed_calls), resolved.task_id)
+        case "run":
+            await call(queue.run_now, task_id, by, why)
         case "close":
             await call(queue.resolve, task_id, by=by, why=why)
         case "cancel":
@@ -97,7 +103,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
             await call(queue.replay, reply_id(task_id), by, why)
         case "answer":
             await _answer(site, task, fields, access)
-    return redirect(f"/tasks/{task_id}")
+    return redirect(request, f"/tasks/{task_id}")
 
 
 def _result_of(fields: dict[str, str]) -> Any:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from recovery.errors import Unauthorized, WrongState
+from recovery.errors import WrongState
 from recovery.model import states
 from recovery.model.encoding.canonical import own_message_id, retry_id
 from recovery.model.inputs.new_messages import retried
-from recovery.model.messages import QUESTION_ATTEMPTS, Actor, AuthContext, Resolved
+from recovery.model.messages import QUESTION_ATTEMPTS, Actor, Resolved
 from recovery.model.options import EXPIRES_IN
 from recovery.model.suggestions import suggested
-from recovery.model.validation import checked_text, safe_text
+from recovery.model.validation import safe_text
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntrySql
 from recovery.repositories.sql.messages.storing import MessageSql
@@ -36,7 +36,7 @@ class ResolutionSql(Sql):
 
         With `result=None`, the task is only marked as dealt with. It keeps its state, and bulk retries skip it.
         """
-        name = self._checked_operator(by)
+        name = self.lookups.operator(by, "resolve a task")
         reason = None if why is None else safe_text(why)
         named = self.lookups.existing(task_id)
         # As in a retry, the request is locked before its calls.
@@ -56,13 +56,6 @@ class ResolutionSql(Sql):
             self.journal.add_action(RESOLVE, request, name, reason)
             return Resolved(request.task_id, duplicate=False)
         return Resolved(self._give_result(request, result, name, reason), duplicate=False)
-
-    def _checked_operator(self, by: Actor) -> str | None:
-        if not isinstance(by, AuthContext):
-            return self.settings.acting_principal(by)
-        if checked_text(by.principal, "by") not in self.settings.operators:
-            raise Unauthorized("Only an operator may resolve a task.")
-        return by.principal
 
     def _resolve_call(
         self, call: StoredTaskRow, request: NamedTaskRow, result: str | None, by: str | None, why: str | None

@@ -100,6 +100,14 @@ class LookupSql(Sql):
             raise Unauthorized("This principal may not do this. Only the task's sender or an operator may.")
         return principal
 
+    def operator(self, by: Actor, action: str) -> str | None:
+        """Return the name of `by` for the journal. Raises Unauthorized if an authenticated user is no operator."""
+        if not isinstance(by, AuthContext):
+            return self.settings.acting_principal(by)
+        if checked_text(by.principal, "by") not in self.settings.operators:
+            raise Unauthorized(f"Only an operator may {action}.")
+        return by.principal
+
     def own_name(self, by: Actor) -> str | None:
         """Return the sender whose message ids and keys `by` refers to. A plain name in `by` does not affect it."""
         return checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal

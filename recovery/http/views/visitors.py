@@ -1,0 +1,31 @@
+"""A user of the mounted page, whom the application's own login has admitted."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from starlette.requests import Request
+
+from recovery.model.messages import Access
+
+VISITOR: Final = "recovery.visitor"
+
+
+@dataclass(frozen=True)
+class Visitor:
+    """A user's name, the secret behind their CSRF token, and whether they may change anything."""
+
+    name: str
+    form_secret: str = field(repr=False)
+    may_act: bool
+
+    @property
+    def access(self) -> Access:
+        """The rights with which the views run. A viewer reaches only the views that change nothing."""
+        return Access(self.name, "", (), (), operates=True, created_at=0.0, expires_at=None)
+
+
+def visitor_of(request: Request) -> Visitor | None:
+    """Return the user of a mounted page, or None in the service, where users have tokens."""
+    return request.scope.get(VISITOR)
