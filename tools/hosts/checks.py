@@ -8,10 +8,9 @@ import signal
 import subprocess
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from tools.hosts.__main__ import Trial
+from tools.hosts.trial import Trial
 
 CHECK: Final = "sleep 0.5; grep -q right answer || { echo the answer is off by $((40 + 2)); exit 1; }"
 COMPLAINT: Final = "off by 42"
