@@ -17,6 +17,7 @@ from recovery import (
     Misconfigured,
     OutboxRepository,
     ReceiptRepository,
+    Settings,
     TaskRepository,
 )
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
@@ -212,3 +213,15 @@ def test_9_17_a_tracing_cursor_sees_every_statement(queue, database_url):
 def test_9_21_an_async_session_is_pointed_to_run_sync(plain_engine):
     with pytest.raises(Misconfigured, match="run_sync"):
         TaskRepository(AsyncSession(create_async_engine(plain_engine.url)))
+
+
+@only_postgresql
+def test_9_4_an_error_in_python_undoes_only_its_call(queue, plain_engine):
+    engine = sa.create_engine(plain_engine.url, client_encoding="latin1", poolclass=sa.NullPool)
+    with engine.begin() as connection:
+        inbox = InboxRepository(connection, Settings(principal="shop"))
+        for _ in range(3):
+            inbox.send("default", {"city": "Bonn"})
+        with pytest.raises(UnicodeEncodeError):
+            inbox.send("default", {"city": "Łódź"})
+    assert queue.count_tasks() == 3

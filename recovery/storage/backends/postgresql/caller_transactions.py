@@ -32,6 +32,7 @@ _savepoint_counts: Final[WeakKeyDictionary[sa.Connection, int]] = WeakKeyDiction
 def state_query(*settings: str) -> str:
     """Return the query for `checked_caller`. Its last columns are `settings`, which begin with `EXACT_FLOATS`."""
     values = ", ".join(f"current_setting('{name}')" for name in ("transaction_isolation", "client_encoding", *settings))
+    # A listener that runs EXPLAIN for each SELECT would also repeat the statements that follow this one.
     return f"VALUES (CAST(current_schemas(false) AS text), pg_backend_pid(), {values})"
 
 
