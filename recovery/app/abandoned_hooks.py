@@ -1,4 +1,4 @@
-"""The `on_abandoned` decorator, which an App and its task functions share (clause 4.37)."""
+"""The `on_abandoned` decorator, which an App and its task functions share (clause 4.40)."""
 
 from __future__ import annotations
 

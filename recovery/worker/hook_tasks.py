@@ -1,4 +1,4 @@
-"""Turns `on_abandoned` hooks into task functions, and sends their tasks (clause 4.37)."""
+"""Turns `on_abandoned` hooks into task functions, and sends their tasks (clause 4.40)."""
 
 from __future__ import annotations
 

@@ -294,15 +294,16 @@ def test_9_1_the_sample_of_9c4868f(empty_url, database_url):
 
 
 @pytest.mark.slow
-def test_9_1_the_sample_of_f020d79(empty_url, database_url):
+@pytest.mark.parametrize("release", ["f020d79", "168c4cd"])
+def test_9_1_the_samples_since_f020d79(empty_url, database_url, release):
     """After the upgrade, a task still has its carried value, and a schedule still has its interval."""
     request_id = ContextVar("request_id", default=None)
     app = App(carry=[request_id])
     app.task(lambda: request_id.get(), name="whose", queue="frequent")
-    expected = samples.load("f020d79", empty_url)
+    expected = samples.load(release, empty_url)
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "f020d79", expected)
+        check_rows(queue, release, expected)
         assert run_request(queue, app, expected["carried"]).result == "r-7"
         assert [schedule.every for schedule in queue.schedules() if schedule.name == "poll"] == [90]

@@ -1,4 +1,4 @@
-"""`on_abandoned` hooks (clause 4.37)."""
+"""`on_abandoned` hooks (clause 4.40)."""
 
 import asyncio
 import contextvars
@@ -57,7 +57,7 @@ def exports(open_queue):
     return Exports(open_queue(principal="shop"))
 
 
-def test_4_37_each_ending_but_done_is_heard_once(exports, clock):
+def test_4_40_each_ending_but_done_is_heard_once(exports, clock):
     exports.run()
     exports.send("killed")
     exports.queue.claim("dies")
@@ -70,7 +70,7 @@ def test_4_37_each_ending_but_done_is_heard_once(exports, clock):
     assert exports.run() == exports.run() == expected
 
 
-def test_4_37_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, clock):
+def test_4_40_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, clock):
     exports.cancelled("before the deploy")
     clock.advance(1)
     exports.run()
@@ -82,7 +82,7 @@ def test_4_37_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, c
     assert exports.run() == [("pretends", "cancelled")]
 
 
-def test_4_37_a_retry_while_the_hook_task_waits_spares_the_row(exports):
+def test_4_40_a_retry_while_the_hook_task_waits_spares_the_row(exports):
     task_id = exports.cancelled("row")
     exports.queue.pause("default")
     exports.run()
@@ -92,7 +92,7 @@ def test_4_37_a_retry_while_the_hook_task_waits_spares_the_row(exports):
     assert exports.run() == []
 
 
-def test_4_37_the_hook_task_inherits_context_but_no_restrictions(exports):
+def test_4_40_the_hook_task_inherits_context_but_no_restrictions(exports):
     exports.app.queue("default", approval="ada")
     exports.app.on_abandoned(lambda _: exports.heard.append(("tenant", tenant.get())))
     context = contextvars.copy_context()
@@ -104,7 +104,7 @@ def test_4_37_the_hook_task_inherits_context_but_no_restrictions(exports):
     assert {(task.key, task.keep, task.budget_usd, task.reply_to) for task in sent(exports.queue)[2:]} == {(None,) * 4}
 
 
-def test_4_37_a_failing_hook_is_retried_and_has_no_hook_itself(exports):
+def test_4_40_a_failing_hook_is_retried_and_has_no_hook_itself(exports):
     exports.app.on_abandoned(lambda _: 1 / 0, backoff=0, max_attempts=2)
     exports.cancelled("row")
     exports.run()
@@ -115,7 +115,7 @@ def test_4_37_a_failing_hook_is_retried_and_has_no_hook_itself(exports):
     assert "ZeroDivisionError" in exports.queue.task(retry.task_id).reason
 
 
-def test_4_37_aliases_and_handlers_are_covered_but_not_the_functions_of_others(exports):
+def test_4_40_aliases_and_handlers_are_covered_but_not_the_functions_of_others(exports):
     queues = []
     exports.app.handler("mail")(lambda _: pytest.fail("The handler got a hook's task."))
 
@@ -129,18 +129,18 @@ def test_4_37_aliases_and_handlers_are_covered_but_not_the_functions_of_others(e
     assert (exports.heard, sorted(queues)) == ([("dump", "cancelled")], ["default", "mail"])
 
 
-def test_4_37_run_request_runs_the_hook(exports):
+def test_4_40_run_request_runs_the_hook(exports):
     run_request(exports.queue, exports.app, exports.send("bad"))
     assert exports.heard == [("bad", "failed")]
 
 
-def test_4_37_a_sender_cannot_call_the_hook(exports):
+def test_4_40_a_sender_cannot_call_the_hook(exports):
     payload = {"recovery:function": "export.on_abandoned", "task_id": exports.send("good")}
     forged = exports.queue.send("default", payload).task_id
     assert (exports.run(), exports.queue.task(forged).state) == ([], "failed")
 
 
-def test_4_37_a_session_is_committed_once(shop, way):
+def test_4_40_a_session_is_committed_once(shop, way):
     failures = [RuntimeError()]
     export = shop.app.task(lambda: 1 / 0, name="export", max_attempts=1)
 
@@ -160,7 +160,7 @@ def test_4_37_a_session_is_committed_once(shop, way):
 
 @only_postgresql
 @pytest.mark.parametrize("seconds", [30, 1_000, 100_000])
-def test_4_37_an_ending_that_commits_late_is_found(exports, engine, clock, seconds):
+def test_4_40_an_ending_that_commits_late_is_found(exports, engine, clock, seconds):
     worker = Worker(exports.queue, exports.app)
     task_id = exports.send("row", delay=10**6)
     worker.step()
@@ -176,12 +176,12 @@ def test_4_37_an_ending_that_commits_late_is_found(exports, engine, clock, secon
 @pytest.mark.parametrize(
     ("options", "text"), [({"session": True}, "takes a session first"), ({"queue": "q"}, "no option queue")]
 )
-def test_4_37_a_wrong_hook_is_refused(options, text):
+def test_4_40_a_wrong_hook_is_refused(options, text):
     with pytest.raises(Misconfigured, match=text):
         App().on_abandoned(lambda _: None, **options)
 
 
-def test_4_37_a_bulk_cancel_spares_hook_tasks(exports):
+def test_4_40_a_bulk_cancel_spares_hook_tasks(exports):
     exports.cancelled("row")
     exports.queue.pause("default")
     exports.run()
@@ -190,7 +190,7 @@ def test_4_37_a_bulk_cancel_spares_hook_tasks(exports):
 
 
 @pytest.mark.slow
-def test_4_37_competing_workers_send_each_hook_once(exports):
+def test_4_40_competing_workers_send_each_hook_once(exports):
     for row in range(100):
         exports.cancelled(row)
     with ThreadPoolExecutor(4) as threads:
@@ -217,7 +217,7 @@ def mark(session, task):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("expiring", [50, pytest.param(10_000, marks=pytest.mark.release(part="tortures"))])
-def test_4_37_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, expiring):
+def test_4_40_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, expiring):
     (command.folder / "jobs.py").write_text(JOBS.replace("URL", repr(engine.url.render_as_string(hide_password=False))))
     work = ("work", "--app", "jobs:app", "--slots", "4", "--lease-seconds", "2")
     rows = range(80 + expiring)

@@ -1,4 +1,4 @@
-"""Find the tasks that an `on_abandoned` hook has not seen, and send a hook task for each (clause 4.37).
+"""Find the tasks that an `on_abandoned` hook has not seen, and send a hook task for each (clause 4.40).
 
 The journal records when a hook was first deployed, and marks each task that it has seen. Every release deletes a task's
 entries together with the task, so a mark lasts exactly as long as it is needed.
