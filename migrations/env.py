@@ -60,7 +60,7 @@ def downgrade(migration: MigrationContext, connection: sa.Connection | None) -> 
     try:
         revisions.run_downgrade(migration, context.script, tables, str(start), target, discard=discard)
     except DowngradeRefused as refusal:
-        hint = " To go ahead, add: -x discard=true" if refusal.needs_discard else ""
+        hint = " To proceed, add: -x discard=true" if refusal.needs_discard else ""
         raise CommandError(f"{refusal} Nothing was changed.{hint}") from None
 
 

@@ -31,7 +31,7 @@ GROUPS: Final = {
         "deliver": ("deliver:DeliverOptions", "Deliver replies and questions to receivers."),
         "mcp": ("mcp:mcp", "Give an agent MCP tools to send and claim tasks."),
     },
-    "Take steps in a script": {
+    "Workflow steps for scripts": {
         "call": ("steps:step", "Send a task, and wait for its result."),
         "ask": ("steps:step", "Ask a person, and wait for the answer."),
         "wait-for": ("steps:step", "Wait for an event, and print its payload."),

@@ -16,7 +16,7 @@ def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
     Earlier releases accepted a class instead of an instance, and a function that takes only `claim`.
     """
     if isinstance(handler, type) and any("__call__" in vars(base) for base in handler.__mro__):
-        warn("A class as a handler", "Name an instance of it.")
+        warn("A class as a handler", "Pass an instance instead.")
         try:
             handler = handler()
         except Exception as error:

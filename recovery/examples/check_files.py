@@ -50,7 +50,7 @@ def request(path: Path, deadline: float) -> dict[str, Any]:
 def main() -> None:
     """Print one JSON message for each file under the folder given on the command line."""
     if len(sys.argv) != 2 or not Path(sys.argv[1]).is_dir():
-        sys.exit("name one folder that exists: python -m recovery.examples.check_files FOLDER > files.jsonl")
+        sys.exit("specify one existing folder: python -m recovery.examples.check_files FOLDER > files.jsonl")
     deadline = float(int(time.time() + WITHIN_SECONDS))
     output = os.fstat(sys.stdout.fileno())
     for path in sorted(Path(sys.argv[1]).resolve().rglob("*")):

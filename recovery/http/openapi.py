@@ -19,7 +19,10 @@ PROBLEMS: Final = {
     "valid.",
     "413": "The body is too large.",
     "422": "A field is invalid.",
-    "429": "The queue is full, or the token is over its rate. Nothing was stored. Send again after `Retry-After`.",
+    "429": (
+        "The queue is full, or the token has exceeded its rate limit. Nothing was stored. Try again after "
+        "`Retry-After`."
+    ),
     "503": "The database is unavailable, or the outcome is unknown. Send the same request again.",
 }
 PROBLEM: Final = object_of(

@@ -34,7 +34,7 @@ MEANINGS: Final = {
     "checkpoint": "The checkpoint stored by an earlier attempt.",
     "retry_of": "The task that this one retries.",
     "retried_as": "The task that retries this one.",
-    "superseded_by": "The task that does the work, if `if_open` has dropped this one.",
+    "superseded_by": "The task that runs instead, if `if_open` dropped this one.",
     "resolved_at": "When a person closed the task or recorded its result.",
     "started_at": "When the latest attempt began.",
     "progress": "The last reported progress. Visible only if you may read the payload.",

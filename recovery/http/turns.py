@@ -36,5 +36,5 @@ class Turns:
                         await stack.enter_async_context(self._key_locks.setdefault(key, asyncio.Lock()))
                     await stack.enter_async_context(self._keyed_stores if keys else self._stores)
             except TimeoutError:
-                raise Busy("Too many requests are waiting for the database. Nothing was stored. Send again.") from None
+                raise Busy("Too many requests are waiting for the database. Nothing was stored. Try again.") from None
             yield

@@ -69,8 +69,8 @@ def _encoded_values(values: object, field: str) -> str | None:
         raise InvalidEnvelope(f"{field} must be a dict of names and strings.", field=field)
     if len(canonical_json(values).encode(errors="replace")) > CARRIED_BYTES_MAX:
         raise InvalidEnvelope(
-            f"The carried values must have at most {CARRIED_BYTES_MAX} bytes together, as JSON. Shorten them where "
-            "you set them, or pass them as arguments.",
+            f"The carried values must total at most {CARRIED_BYTES_MAX} bytes as JSON. Shorten them where you set "
+            "them, or pass them as arguments.",
             field=field,
             limit=CARRIED_BYTES_MAX,
         )

@@ -61,7 +61,7 @@ class CronField(NamedTuple):
     def rule(self) -> str:
         """Return a sentence that lists the field's valid values, for an error message."""
         names = f" or {self.names[0]} to {self.names[-1]}" if self.names else ""
-        return f"It takes {self.values[0]} to {self.values[-1]}{names}, or * for any."
+        return f"Allowed values are {self.values[0]} to {self.values[-1]}{names}, or * for any."
 
 
 MINUTE: Final = CronField("minute", "minutes", "hour", range(60))

@@ -26,7 +26,7 @@ _SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
 _OBVIOUS_SECONDS: Final = re.compile(rf"(?i)(?:[0-9 ](?:{_UNITS[60].replace(' ', '|')}) ?{NUMBER}|[a-z] ?0+)$")
 CHARACTERS_MAX: Final = 200
 """The length beyond which a text is not a duration. Parsing megabytes would take minutes."""
-AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. Add one, as in 1h30m."
+AMBIGUOUS: Final = "The duration is ambiguous, because its last number has no unit. Add one, as in 1h30m."
 
 
 def parse_duration(text: str, unit: str = "seconds") -> float:
@@ -35,7 +35,7 @@ def parse_duration(text: str, unit: str = "seconds") -> float:
     A plain number, such as `90`, is taken to be in that unit already.
     """
     if len(text) > CHARACTERS_MAX:
-        raise ValueError(f"Write a time like 30s, 5m or 1h30m, with at most {CHARACTERS_MAX} characters.")
+        raise ValueError(f"Expected a duration like 30s, 5m or 1h30m, with at most {CHARACTERS_MAX} characters.")
     if (seconds := exact_span(text)) is not None:
         return float(seconds / UNIT_SECONDS[unit])
     with suppress(ValueError):
@@ -43,7 +43,7 @@ def parse_duration(text: str, unit: str = "seconds") -> float:
             return number
     if is_ambiguous(text):
         raise ValueError(AMBIGUOUS)
-    raise ValueError(f"Write a time like 30s, 5m, 1h30m, 2d or 1w, or a number of {unit}.")
+    raise ValueError(f"Expected a duration like 30s, 5m, 1h30m, 2d or 1w, or a number of {unit}.")
 
 
 def is_ambiguous(text: str) -> bool:

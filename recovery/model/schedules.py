@@ -19,8 +19,8 @@ SKIP: Final = "skip"
 MISSED: Final = "missed"
 OVERLAP: Final = "overlap"
 IDLE_KEEP: Final = (
-    "The keep of the schedule {name!r} deletes nothing until the replies are delivered. If nobody reads them, add "
-    "--no-reply (reply_to=None). If you run `recovery deliver`, name their recipient with --reply-to (reply_to=)."
+    "The keep option of the schedule {name!r} deletes nothing until the replies are delivered. If nobody reads them, "
+    "add --no-reply (reply_to=None). If you run `recovery deliver`, name their recipient with --reply-to (reply_to=)."
 )
 FUNCTION_PREFIX: Final = "cron:"
 """The name prefix of schedules that are declared on a task function with `cron=` or `every=`."""
@@ -102,7 +102,7 @@ def checked_schedule(
     Raises InvalidEnvelope for an invalid argument, or Misconfigured if the settings have no principal.
     """
     if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
-        sentence = f"name must have at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
+        sentence = f"name must be at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
         raise InvalidEnvelope(sentence, field="name", limit=NAME_BYTES_MAX)
     check_firing(missed, overlap)
     if type(message) is not Message:

@@ -49,7 +49,7 @@ def checked_text(value: object, field: str) -> str:
     if type(value) is not str and type(value := plain_name(value)) is not str:
         raise _refusal(field, "must be a str")
     if not is_text_key(value):
-        rule = f"must have 1 to {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
+        rule = f"must be 1 to {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
         raise _refusal(field, rule, KEY_BYTES_MAX)
     return value
 
@@ -90,7 +90,7 @@ def checked_time(value: object, field: str) -> float:
         try:
             return datetime.__sub__(value, _EPOCH) / timedelta(seconds=1)
         except Exception as error:
-            raise _refusal(field, "must have a time zone, if it is a datetime") from error
+            raise _refusal(field, "must be timezone-aware if it is a datetime") from error
     if isinstance(value, timedelta) and field in DURATION_OF:
         raise _refusal(field, f"is a point in time. Give a timedelta as {DURATION_OF[field]}=")
     if type(value) is not int and type(value) is not float:
@@ -115,7 +115,7 @@ def checked_seconds(
     """Convert a duration (clause 2.8) to seconds, and check its range. Raises InvalidEnvelope by default."""
     value = value if type(value) is float else as_seconds(value, field, error)
     if type(value) is not int and type(value) is not float:
-        raise _refusal(field, 'must be an int or a float of seconds, a timedelta, or a text like "10m"', error=error)
+        raise _refusal(field, 'must be a number of seconds, a timedelta, or a string like "10m"', error=error)
     if not low <= value <= high:  # False for NaN, too.
         raise _refusal(field, f"must be from {low} to {high} seconds", high if value > low else low, error)
     return value + 0.0
@@ -222,7 +222,7 @@ def checked_comment(comment: object) -> str | None:
     if type(comment) is not str or _NOT_STORABLE.search(comment):
         raise _refusal("comment", "must be a string without NUL or lone surrogates")
     if len(comment) > COMMENT_CHARACTERS_MAX:
-        raise _refusal("comment", f"must have at most {COMMENT_CHARACTERS_MAX} characters", COMMENT_CHARACTERS_MAX)
+        raise _refusal("comment", f"must be at most {COMMENT_CHARACTERS_MAX} characters", COMMENT_CHARACTERS_MAX)
     return comment.strip() or None
 
 

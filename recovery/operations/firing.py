@@ -24,8 +24,8 @@ from recovery.storage.transactions import Transactions
 ROW_LOCK_SECONDS: Final = 1.0
 MINUTE_SECONDS: Final = 60.0
 TOO_MANY_SCHEDULES: Final = (
-    "Firing the due schedules took longer than an interval, so some of its times are missed. "
-    "Use longer intervals, or one schedule whose function sends the other tasks."
+    "Firing the due schedules took longer than an interval, so some runs were missed. Use longer intervals, or one "
+    "schedule whose function sends the other tasks."
 )
 
 logger = logging.getLogger("recovery")

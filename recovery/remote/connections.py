@@ -43,7 +43,7 @@ class Connections:
             self._proxy = _proxy_for(parse_url(base_url))
         except LocationValueError:
             raise Misconfigured(
-                "The URL of the service or of the proxy cannot be read. Use the form http://HOST:PORT"
+                "The URL of the service or of the proxy cannot be parsed. Use the form http://HOST:PORT"
             ) from None
         self.name = base_url if self._proxy is None else f"{base_url} (through the proxy {self._proxy.netloc})"
         self._pools = self._new_pools()

@@ -51,7 +51,7 @@ class ReceiptRepository(RepositoryBase):
 def check_apply(apply: object) -> None:
     """Raise Misconfigured unless the callback for replies is a synchronous function or None."""
     if apply is not None and (not callable(apply) or inspect.iscoroutinefunction(apply)):
-        raise Misconfigured("apply must be a plain function. It runs on the connection of the receipt.")
+        raise Misconfigured("apply must be a synchronous function. It runs on the connection of the receipt.")
 
 
 def _wrap_schema_errors(apply: Apply | None) -> Apply | None:

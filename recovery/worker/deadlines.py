@@ -18,8 +18,10 @@ from recovery.storage.settings import DEFAULT_BACKOFF, Backoff, checked_backoff
 GROWING_WAITS_MAX: Final = 100
 """The number of attempts after which every backoff has reached its maximum delay."""
 IDLE_OPTIONS: Final = {
-    "keep": "The keep of {names} deletes nothing until the replies are delivered. If nobody reads them, set "
-    "reply_to=None. If you run `recovery deliver`, set reply_to=recovery.SENDER.",
+    "keep": (
+        "The keep option of {names} deletes nothing until the replies are delivered. If nobody reads them, set "
+        "reply_to=None. If you run `recovery deliver`, set reply_to=recovery.SENDER."
+    ),
     "zone": "The App's zone does not apply to {names}, because every= counts in UTC. For a local time of day, use "
     'cron=. Otherwise, add zone="UTC".',
 }
@@ -47,9 +49,9 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
         shortest_seconds = longest_seconds / 2 if backoff.jitter else longest_seconds
         if shortest_seconds >= expires_in:
             warn_once(
-                f"The {function.max_attempts} attempts of {function.name} cannot fit before its deadline: the waits "
-                f"between them take up to {span(longest_seconds)}, but its tasks expire after {span(expires_in)}. "
-                "Raise its expires_in, or lower its max_attempts or backoff."
+                f"The {function.max_attempts} attempts of {function.name} cannot fit before its deadline: the backoff "
+                f"between them adds up to as much as {span(longest_seconds)}, but its tasks expire after "
+                f"{span(expires_in)}. Raise its expires_in, or lower its max_attempts or backoff."
             )
 
 
@@ -64,7 +66,7 @@ def check_keep(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
     for _, function in task_functions(routes):
         if function._defaults.get("keep", 0) > retention_seconds:
             raise Misconfigured(
-                f"The keep of {function.name} is longer than this worker's retention, which is "
+                f"The keep option of {function.name} is longer than this worker's retention, which is "
                 f"{span(retention_seconds)}. Lower keep, or raise --retention."
             )
 

@@ -83,9 +83,7 @@ class AttemptPipe:
         from prometheus_client import Counter, Histogram, Summary
 
         attempts = Counter("recovery_attempts", "Attempts by outcome.", ["queue", "outcome"], registry=registry)
-        costs = Counter(
-            "recovery_cost_usd", "The cost that runs have reported, in US dollars.", ["queue"], registry=registry
-        )
+        costs = Counter("recovery_cost_usd", "The cost reported by runs, in US dollars.", ["queue"], registry=registry)
         texts = {
             "waiting": "The time from when a task becomes claimable until it is claimed.",
             "running": "The time from the claim until the handler returns.",

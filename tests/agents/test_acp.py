@@ -153,7 +153,7 @@ def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_
     [
         ("acp", [], {}, "needs the agent's command"),
         ("acp", ["no-such-agent"], {}, "no-such-agent is not installed"),
-        ("acp", AGENT, {"allow": ["edit,Bash"]}, "'Bash' is not a kind of tool. The kinds are read, edit"),
+        ("acp", AGENT, {"allow": ["edit,Bash"]}, "'Bash' is not a valid tool kind. Valid kinds are read, edit"),
         ("grok", [], {"allow": ["edit"]}, "grok's own options after --"),
     ],
 )

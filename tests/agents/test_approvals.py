@@ -42,7 +42,7 @@ def test_11_34_the_keys_of_a_team(command, monkeypatch):
     (member,) = team('as = "publisher"\napproval = "boss"\napproval-valid = "1h"').of(WorkOptions)
     assert (member.options.approval, member.options.approval_valid) == ("boss", 3_600)
     for keys, expected in {
-        'approval = "boss"\napproval-valid = "soon"': "[publisher] approval-valid: Write a time like",
+        'approval = "boss"\napproval-valid = "soon"': "[publisher] approval-valid: Expected a duration like",
         'approval = ["boss", "cfo"]': "[publisher] approval: It must be one",
     }.items():
         (mistake,) = team(keys).mistakes

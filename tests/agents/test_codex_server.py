@@ -140,7 +140,7 @@ def test_15_12_commentary_after_the_final_answer_is_not_the_result(queue):
 
 @pytest.mark.parametrize(
     ("options", "words"),
-    [({"allow": ["read"]}, "The kinds are edit, execute."), ({"mode": "read-only"}, "-c sandbox_mode=")],
+    [({"allow": ["read"]}, "Valid kinds are edit, execute."), ({"mode": "read-only"}, "-c sandbox_mode=")],
 )
 @on_sqlite
 def test_wrong_options_are_refused_at_the_start(queue, options, words):

@@ -757,7 +757,7 @@ def test_15_23_the_worker_warns_of_settings_and_folders_that_a_worktree_ignores(
     assert "settings.json is not committed" in warnings(shop.folder)
     shop.commit(shop.folder)
     assert not warnings(shop.folder)
-    assert "at the top of the repository" in warnings(settings.parent)
+    assert "in the repository root" in warnings(settings.parent)
     settings.write_text('{"permissions": {}}')
     assert "settings.json is not committed" in warnings(shop.folder)
 

@@ -124,7 +124,7 @@ def test_9_22_an_async_password_function_is_warned_of(url, make_app, caplog):
     _, charge = make_app(url, "asyncpg", {"password": password})
     with contextlib.suppress(Unavailable):  # The server may ask for the password.
         charge.send()
-    assert "Make it a plain function" in caplog.text
+    assert "Make it synchronous" in caplog.text
 
 
 def test_9_22_another_url_without_tls_is_refused(url):
@@ -223,7 +223,7 @@ def test_9_22_a_listener_may_need_a_request(url, make_app, queue, caplog, driver
     warn_once.cache_clear()
     for options in ({}, {"url": url.update_query_dict({"sslmode": "prefer"})}):
         assert queue.task(make_app(url, driver, listener=set_tenant, **options)[1].send().task_id)
-    assert caplog.text.count("raised LookupError, so the queue has connected without it") == 1
+    assert caplog.text.count("raised LookupError, so the queue connected without it") == 1
 
 
 @pytest.mark.slow

@@ -220,7 +220,7 @@ def test_9_4_a_driver_that_commits_by_itself(queue, make_engine, kind):
     sa.event.listen(engine, "connect", lambda driver, _: (driver.rollback(), setattr(driver, *setting)))
     with engine.connect() as connection, connection.begin():
         for begin in (contextlib.nullcontext, connection.begin_nested)[: 1 if "psycopg" in kind else 2]:
-            with pytest.raises(Misconfigured, match="rollback would not take the task back"), begin():
+            with pytest.raises(Misconfigured, match="task would not be rolled back"), begin():
                 queue.on(connection).receive(envelope(), AUTH)
     assert queue.tasks() == []
 

@@ -217,7 +217,7 @@ def test_9_4_what_cannot_be_joined(queue, database_url):
         url = database_url.replace("sqlite:", "sqlite+aiosqlite:")
         engine = create_async_engine(url, connect_args={"isolation_level": None})
         async with engine.begin() as connection:
-            with pytest.raises(Misconfigured, match="would not take the task back"):
+            with pytest.raises(Misconfigured, match="task would not be rolled back"):
                 await queue.on(connection).receive(envelope(), AUTH)
         await engine.dispose()
 

@@ -53,8 +53,8 @@ def test_9_14_beside_a_tenant(database_url, engine):
 @pytest.mark.parametrize(
     ("query", "schema", "advice"),
     [
-        ("", None, f"but in '{SCHEMA}'. Name their schema with --schema, schema= or RECOVERY_SCHEMA.$"),
-        ("?options=-csearch_path%3Dmissing", None, "^The search path names no schema that exists"),
+        ("", None, f"but in '{SCHEMA}'. Specify their schema with --schema, schema= or RECOVERY_SCHEMA.$"),
+        ("?options=-csearch_path%3Dmissing", None, "^The search path contains no existing schema"),
         ("", "jobs", "missing.*Alembic.*run: recovery migrate --url [^ *]+ --schema jobs$"),
     ],
 )

@@ -100,7 +100,7 @@ def test_4_32_a_plain_handler_of_up_has_the_limits_of_the_app(run, command):
 @pytest.mark.slow
 def test_4_32_a_broken_app_in_the_variable_names_the_way_out(command):
     _, errors = command.start("status", RECOVERY_APP="missing:app").communicate(timeout=120)
-    assert "To go on without it, pass --url." in " ".join(errors.split())
+    assert "To continue without it, pass --url." in " ".join(errors.split())
 
 
 @pytest.mark.slow

@@ -119,7 +119,7 @@ def test_8_5_an_id_never_names_another_task(command):
     plain, prefixed, other = command.send(line("42"), line("reply:42"), line("43"))
     command.send(line(other[:12]), line(other))
     assert command.run("cancel", "reply:43").code == 1
-    assert "fits several tasks" in command.run("cancel", other[:12]).err
+    assert "matches several tasks" in command.run("cancel", other[:12]).err
     for name, task_id in (("reply:42", prefixed), (f"reply:{plain}", plain), (other, other)):
         assert json.loads(command.run("cancel", "--json", name).out)["task_id"] == task_id
 

@@ -118,7 +118,7 @@ def test_10_1_a_missing_right(database_url, engine):
         connection.exec_driver_sql(f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}")
     url = sa.make_url(database_url).set(username=role, password="x").render_as_string(hide_password=False)
     try:
-        with Queue.open(url, **SETTINGS) as queue, pytest.raises(Misconfigured, match="right"):
+        with Queue.open(url, **SETTINGS) as queue, pytest.raises(Misconfigured, match="privilege"):
             queue.receive(envelope(deadline=4e9), AUTH)
     finally:
         with engine.begin() as connection:

@@ -53,7 +53,7 @@ def test_8_22_keep_counts_from_the_end_of_a_done_task(queue, stored_after, key):
     assert queue.task(task_id).keep == 60
     assert stored_after(59) == {task_id, other_id}
     assert stored_after(12) == {other_id}
-    with pytest.raises(NotFound, match="keep, it may have been done and deleted"):
+    with pytest.raises(NotFound, match="keep, it may have finished and been deleted"):
         queue.wait(task_id, 0)
     assert "error" not in [finding.severity for finding in queue.doctor()]
 

@@ -291,7 +291,7 @@ def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
         check=False,
     )
     assert found.returncode
-    assert "mounted by itself" in found.stderr
+    assert "mounted as a single file" in found.stderr
 
 
 @pytest.mark.slow

@@ -65,7 +65,7 @@ def test_cancel_warns_of_a_running_call(firm, command, arguments):
     running = firm.claim("w", ["pay"])
     ran = command.run("cancel", *arguments)
     assert (ran.code, ran.out, ran.err.count("Warning")) == (0, "cancelled  'v2'\n", 1)
-    assert f"'pay' (task {running.task_id[:12]}) had begun" in ran.err
+    assert f"'pay' (task {running.task_id[:12]}) had already started" in ran.err
 
 
 @pytest.mark.slow

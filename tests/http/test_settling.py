@@ -168,7 +168,7 @@ def test_cancel_warns_of_a_running_call_that_it_names(firm, command):
     started(firm, payroll, deadline=4e9)
     with Queue.open(command.url) as real:
         real.claim("w", ["pay"])
-    assert "had begun" in command.run("cancel", "--queue", "pay").err
+    assert "had already started" in command.run("cancel", "--queue", "pay").err
 
 
 @on_sqlite

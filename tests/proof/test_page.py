@@ -72,7 +72,7 @@ def press(page, button, why=None):
     """Open the question behind a button, and confirm it."""
     page.get_by_text(button, exact=True).click()
     if why:
-        page.get_by_role("textbox", name="Why (").fill(why)
+        page.get_by_role("textbox", name="Reason (").fill(why)
     page.get_by_role("button", name=f"{button} now").click()
 
 
@@ -216,7 +216,7 @@ def test_all_tasks_of_a_filter(page, firm):
     page.get_by_label("From", exact=True).fill("firm")
     tap(page, "button", "Show")
     tap(page, "link", "Retry all…")
-    page.get_by_label("Why (").fill("too late")
+    page.get_by_label("Reason (").fill("too late")
     look(page)
     tap(page, "button", "Retry 410 tasks")
     expect(page.get_by_role("heading")).to_have_text("410 tasks retried")

@@ -99,7 +99,7 @@ def test_another_service_is_reached_through_the_proxy_and_errors_name_it(gateway
     with pytest.raises(Misconfigured, match="needs a user and a password"):
         Queue.open("https://queue.invalid")
     monkeypatch.setenv("no_proxy", ".invalid")
-    with pytest.raises(Unavailable, match=r"queue\.invalid does not answer"):
+    with pytest.raises(Unavailable, match=r"queue\.invalid is not responding"):
         Queue.open("http://queue.invalid")
 
 
@@ -258,6 +258,6 @@ def test_6_10_a_pool_waits_if_a_process_dies_while_a_proxy_answers_404(gateway, 
     first = process_id()
     gateway.answer = lambda _: Response(status_code=404)
     os.kill(first, signal.SIGKILL)
-    assert any("has answered before" in line for line in worker.stderr)
+    assert any("was reachable earlier" in line for line in worker.stderr)
     gateway.answer = lambda _: None
     assert process_id() not in (first, None)

@@ -26,7 +26,7 @@ def test_6_10_it_offers_the_listed_methods_and_refuses_all_others(remote):
     listed = listed_in_the_contract()
     assert public_names(type(remote)) == listed
     for name in public_names(Queue) - listed:
-        with pytest.raises(Misconfigured, match="does not offer"):
+        with pytest.raises(Misconfigured, match="does not support"):
             member = getattr(remote, name)
             assert inspect.isfunction(getattr(Queue, name)), name
             member()
@@ -50,8 +50,8 @@ def test_6_10_it_joins_no_transaction(remote, api, database_url):
         finally:
             await engine.dispose()
 
-    with api.queue.engine.begin() as connection, pytest.raises(Misconfigured, match="does not offer"):
+    with api.queue.engine.begin() as connection, pytest.raises(Misconfigured, match="does not support"):
         remote.on(connection).send("code", {})
-    with pytest.raises(Misconfigured, match="does not offer"):
+    with pytest.raises(Misconfigured, match="does not support"):
         asyncio.run(send())
     assert remote.tasks() == []

@@ -165,7 +165,7 @@ def test_9_1_an_upgrade_in_a_schema(empty_url, release, monkeypatch):
 @only_postgresql
 def test_9_1_a_search_path_without_a_schema(empty_url):
     """The error says so, and does not advise the command that has just failed."""
-    with pytest.raises(Misconfigured, match=r"search path names no schema.*--schema") as raised:
+    with pytest.raises(Misconfigured, match=r"search path contains no existing schema.*--schema") as raised:
         migrate(sa.make_url(empty_url).update_query_dict({"options": "-csearch_path=gone"}))
     assert "recovery migrate" not in str(raised.value)
 

@@ -189,7 +189,7 @@ def test_9_24_a_task_that_is_committed_during_the_wait_for_locks_counts(queue, e
 
 
 def test_9_24_revisions_without_a_downgrade(database_url):
-    with pytest.raises(Misconfigured, match="no way back"):
+    with pytest.raises(Misconfigured, match="cannot be downgraded to release"):
         downgrade(database_url, "0002")
     samples.run_script(database_url, "UPDATE recovery_version SET version_num = '9999'")
     with pytest.raises(Misconfigured, match="only a newer release"):

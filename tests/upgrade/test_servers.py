@@ -98,6 +98,6 @@ def test_9_4_a_repository_under_another_search_path_suggests_the_schema(database
     """A migration on that connection would create a second set of tables."""
     with plain_engine(database_url).begin() as connection:
         connection.exec_driver_sql("CREATE SCHEMA acme; SET LOCAL search_path = acme")
-        with pytest.raises(SchemaMismatch, match=r"search path.*name it with schema="):
+        with pytest.raises(SchemaMismatch, match=r"search path.*specify it with schema="):
             InboxRepository(connection, Settings(principal="shop")).send("mail", {})
         InboxRepository(connection, Settings(principal="shop", schema="public")).send("mail", {})

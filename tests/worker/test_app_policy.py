@@ -190,7 +190,7 @@ def test_4_36_with_warn_a_json_value_that_does_not_fit_is_passed_on(queue, caplo
     acks = queue.send_all([resize.message(width) for width in (1.5, "7", None, 3)])
     run_claimable(queue, app)
     assert [queue.task(ack.task_id).result for ack in acks] == ["1.5", "'7'", "None", "3"]
-    assert caplog.text.count("does not fit its annotation") == 1
+    assert caplog.text.count("does not match its type annotation") == 1
     for function, width in ((resize, object()), (crop, 1.5)):
         with pytest.raises(InvalidEnvelope):
             function.message(width)
@@ -227,7 +227,7 @@ def test_4_35_a_task_that_carries_no_value_does_not_see_the_surrounding_one(queu
 def test_8_22_a_worker_refuses_a_keep_that_exceeds_its_retention(queue):
     app = App(defaults={"keep": "45d"})
     app.task(name="mail")(lambda: None)
-    with pytest.raises(Misconfigured, match="keep of mail is longer than this worker's retention"):
+    with pytest.raises(Misconfigured, match="keep option of mail is longer than this worker's retention"):
         Worker(queue, app)
 
 

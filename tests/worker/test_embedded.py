@@ -135,7 +135,7 @@ def test_4_39_a_late_result_counts_unless_the_function_was_told_to_stop(app, cap
 
     with EmbeddedWorker(app):
         task = app.get_queue().wait(mail.send().task_id, 30)
-    assert (task.state == "done") == ("its result counts" in caplog.text) == (check is bool)
+    assert (task.state == "done") == ("its result is accepted" in caplog.text) == (check is bool)
 
 
 @pytest.mark.slow

@@ -85,7 +85,7 @@ def test_4_19_options_and_duplicates(queue, engine, app, clock):
         queue.send(second.using(delay=60, key="7", message_id="m").message(1))
     assert queue.task(queue.send(first.message(1), max_attempts=3).task_id).max_attempts == 3
     assert [(task.key, task.available_at - clock.now) for task in sent(queue)] == [("7", 60), (None, 0)]
-    with pytest.raises(InvalidEnvelope, match="has its payload"):
+    with pytest.raises(InvalidEnvelope, match="already has a payload"):
         queue.send(first.message(1), {})
     with pytest.raises(InvalidEnvelope, match="Pass its message"):
         queue.send(first)

@@ -20,8 +20,8 @@ def shop(open_queue):
 @pytest.mark.parametrize(
     ("defaults", "options", "words"),
     [
-        ({}, {"keep": "1h"}, ("keep of a, b, c and 2 more", "reply_to=None", "reply_to=recovery.SENDER")),
-        ({"keep": "1h"}, {}, ("keep of a",)),
+        ({}, {"keep": "1h"}, ("keep option of a, b, c and 2 more", "reply_to=None", "reply_to=recovery.SENDER")),
+        ({"keep": "1h"}, {}, ("keep option of a",)),
         ({"keep": "1h"}, {"keep": None}, ()),
         ({"keep": "1h", "reply_to": None}, {}, ()),
         ({"keep": "1h", "reply_to": SENDER}, {}, ()),

@@ -104,7 +104,7 @@ def test_4_37_a_signal_stops_it_and_releases_the_task(manage, database_url, tmp_
     [
         ("app.work()", "A session has an open transaction"),
         ("Session.remove(); app.work(slot=2)", "--slots"),
-        ("Session.remove(); app.work(reload=True)", "cannot import your code again"),
+        ("Session.remove(); app.work(reload=True)", "cannot reload your code"),
     ],
 )
 def test_4_37_a_mistake_is_explained(manage, line, text):

@@ -179,7 +179,7 @@ def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, ca
 
     run(shop, confirm.message())
     assert mails(shop.queue) == ["ada", "bob"]
-    assert caplog.text.count("A thread has sent a message while 'confirm'") == 1
+    assert caplog.text.count("A thread sent a message while 'confirm'") == 1
 
 
 @coroutines
@@ -199,7 +199,7 @@ def test_4_33_a_send_without_await_joins_only_for_the_apps_own_functions(shop, d
 
     run(shop, confirm.message())
     assert mails(shop.queue) == ["ada", "bob", "cy"]
-    assert caplog.text.count("has sent a message without await") == 1
+    assert caplog.text.count("sent a message without await") == 1
     assert "(discarded 3 sent messages; own_transaction=True keeps one)" in caplog.text
 
 
@@ -330,7 +330,7 @@ def test_4_33_an_after_commit_listener_of_another_session_sends_by_itself(shop, 
 
     run(shop, confirm.message())
     assert mails(shop.queue) == ["welcome"]
-    assert "committed in another session stays" in caplog.text
+    assert "committed in another session were not" in caplog.text
 
 
 def test_4_33_a_listener_at_the_end_of_a_savepoint_joins(shop):

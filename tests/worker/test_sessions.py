@@ -366,7 +366,7 @@ def test_4_25_a_transaction_that_is_left_open_is_named(shop, caplog):
 
     assert [shop.run(book.message(order_id)).state for order_id in (1, 3)] == ["failed", "done"]
     assert shop.points() == [3]
-    assert caplog.text.count("The function 'book' has left a transaction of its session open") == 1
+    assert caplog.text.count("The function 'book' left a transaction open in its session") == 1
     assert "session=True" in caplog.text
 
 

@@ -253,8 +253,8 @@ def test_4_20_a_time_in_a_repeated_or_skipped_hour_arrives(queue, at):
         (Visit, Visit(SUMMER, [Decimal(1)]), "the Decimal at data.note[0] would arrive as str"),
         (Sequence[int], (1, 2), "this tuple would arrive as list"),
         (Iterable[int], {1, 2}, "Annotate the parameter with its exact type"),
-        (list[int] | None, [1, "c4n4ry"], "the str at data[1] does not fit"),
-        (dict[str, list[date]], {"c4n4ry": [DAY, None]}, "the NoneType at data[...][1] does not fit"),
+        (list[int] | None, [1, "c4n4ry"], "the str at data[1] does not match"),
+        (dict[str, list[date]], {"c4n4ry": [DAY, None]}, "the NoneType at data[...][1] does not match"),
         (Annotated[int, pydantic.Field(gt=0)], 0, "(greater_than)"),
         (pydantic.SecretStr, pydantic.SecretStr("c4n4ry"), "this SecretStr would change"),
         (bytes, b"\x89c4n4ry", "Base64Bytes"),
@@ -347,7 +347,7 @@ def test_4_19_a_method_is_refused_unless_it_needs_no_object():
         def tidy(days): ...
 
     for method in (Newsletter.send, vars(Newsletter)["count"]):
-        with pytest.raises(Misconfigured, match="is a method"):
+        with pytest.raises(Misconfigured, match="is an unbound method"):
             app.task(method)
     assert Newsletter().tidy.message(7).payload["days"] == 7
     assert app.task(Newsletter().send).message("testers").payload["to"] == "testers"

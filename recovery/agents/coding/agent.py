@@ -487,7 +487,7 @@ def choose_agent(
     if agent in PROFILES:
         if allow or mode is not None:
             raise Misconfigured(
-                f"--allow is for acp and codex-server, and --mode for acp. Write {agent}'s own options after --."
+                f"--allow is for acp and codex-server, and --mode for acp. Put {agent}'s own options after --."
             )
         return agent, PROFILES[agent], list(arguments)
     if agent == codex_server.NAME:
@@ -499,7 +499,9 @@ def choose_agent(
         return "codex", codex_server.profile(options), list(arguments)
     if agent != acp.NAME:
         names = ", ".join([*PROFILES, codex_server.NAME])
-        raise Misconfigured(f"The agents are {names} and {acp.NAME}. For another program, write it after two dashes.")
+        raise Misconfigured(
+            f"The supported agents are {names} and {acp.NAME}. For another program, put its command after two dashes."
+        )
     if not arguments:
         raise Misconfigured("--agent acp needs the agent's command after two dashes, for example: -- grok agent stdio")
     options = _allow_options(allow, acp.KINDS) + ([] if mode is None else [f"--mode={mode}"])
@@ -512,5 +514,7 @@ def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str
     """Validate the `--allow` values and split them: `read,edit` becomes `--allow=read --allow=edit`."""
     kinds = [kind.strip() for text in ([allow] if isinstance(allow, str) else allow) for kind in text.split(",")]
     if unknown := [kind for kind in kinds if kind not in valid_kinds]:
-        raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(valid_kinds)}.")
+        raise Misconfigured(
+            f"--allow {unknown[0]!r} is not a valid tool kind. Valid kinds are {', '.join(valid_kinds)}."
+        )
     return [f"--allow={kind}" for kind in kinds]

@@ -225,7 +225,7 @@ class Worktree:
         git_folder = common_folder(self.repository)
         if self.may_have_work():
             kept = self.folder.rename(tempfile.mkdtemp(prefix=f"{self.folder.name}.damaged-", dir=self.folder.parent))
-            logger.warning("Warning: A worktree was damaged, and its task begins again. Its files are in %s", kept)
+            logger.warning("Warning: A worktree was damaged, and its task starts over. Its files are in %s", kept)
         remove_folder(self.folder)
         self._unregister()
         # Git would treat an empty object file as stored, and never rewrite it.
@@ -481,15 +481,15 @@ def checked_repository(path: str) -> Path:
                 f"Git reports dubious ownership: {path} belongs to another user. Run the worker as that user or, if "
                 f"you trust the repository, run: git config --global --add safe.directory {shlex.quote(owned[1])}"
             ) from error
-        raise Misconfigured(f"{path} is no git repository with a commit. Git says: {reason}") from error
+        raise Misconfigured(f"{path} is not a git repository, or has no commits. Git says: {reason}") from error
 
 
 def warn_of_ignored_setup(repository: Path, named_folder: str) -> None:
     """Warn about agent settings that do not apply in a worktree: those in a subfolder, and uncommitted ones."""
     if not repository.samefile(named_folder):
         logger.warning(
-            "Warning: The agent and the check run at the top of the repository, so the agent's settings in %s do not "
-            "apply. To check that folder, begin the check with `cd`.",
+            "Warning: The agent and the check run in the repository root, so the agent's settings in %s do not apply. "
+            "To check that folder, begin the check with `cd`.",
             git(Path(named_folder), "rev-parse", "--show-prefix"),
         )
     status = ("--no-optional-locks", "status", "--porcelain", "--ignored", "--untracked-files=all", "--")

@@ -42,7 +42,7 @@ OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. Implied when there is no terminal.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
 FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
-Now = Annotated[bool, typer.Option("--now", help="Run at once, without waiting for a delay or a backoff.")]
+Now = Annotated[bool, typer.Option("--now", help="Run immediately, without waiting for a delay or a backoff.")]
 ExpiresIn = Annotated[
     float | None,
     duration_option(
@@ -82,7 +82,7 @@ def retry(
     and the other filters: recovery retry --state failed --since 1h
     """
     if (task_id is None) == (wanted.state is None):
-        raise typer.BadParameter("Name one task, or select tasks with --state.")
+        raise typer.BadParameter("Specify one task, or select tasks with --state.")
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue:
         if task_id is not None:
@@ -115,7 +115,7 @@ def retry(
                     continue
                 if now:
                     queue.run_now(ack.task_id, by, why)  # A retry can inherit a delay.
-                hint = "  (--now ends its delay)" if ack.duplicate and not now else ""
+                hint = "  (--now skips its delay)" if ack.duplicate and not now else ""
                 text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}"
                 yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}{hint}"
 
@@ -147,11 +147,11 @@ def cancel(
     TASK is a task id, its first 8 or more characters, or a message id. To cancel all matching open tasks instead, use
     --queue or the other filters: recovery cancel --queue code
 
-    With --state pending, a task that starts meanwhile is spared. If the tasks have keys or callers, or you use a token,
-    pause the queue first to be sure of that.
+    With --state pending, a task that starts meanwhile is skipped. If the tasks have keys or callers, or you use a
+    token, pause the queue first to be sure of that.
     """
     if (task_id is None) == (not wanted.arguments()):
-        raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
+        raise typer.BadParameter("Specify one task, or select tasks with --queue, --from or another filter.")
     with database.open() as queue, StartedCallWarnings(queue, is_bulk=task_id is None) as started_calls:
 
         def cancel_one(open_id: str) -> bool:
@@ -222,7 +222,7 @@ def replay(
     or --to instead. Both options skip notifications about questions that are no longer open.
     """
     if (task_id is None) == (not every and recipient is None):
-        raise typer.BadParameter("Name one task, or select replies with --all or --to.")
+        raise typer.BadParameter("Specify one task, or select replies with --all or --to.")
     with database.open() as queue:
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)

@@ -36,7 +36,7 @@ def emit(
     The event is stored, so a task that waits for it later continues immediately. Emitting it again has no effect.
     """
     if principal is None and not is_service(database.url):
-        raise typer.BadParameter("Name the sender with --as.")
+        raise typer.BadParameter("Specify the sender with --as.")
     content = parsed_json(payload, "--payload")
     sender = {} if principal is None else {"principal": checked_text(principal, "--as")}
     with database.open(**sender) as queue:

@@ -86,7 +86,7 @@ def answer(
     if MARK in os.environ:
         refuse("A program or agent that runs a task may not answer questions. The person asked must answer.")
     if by is None and not is_service(database.url):
-        raise typer.BadParameter("Name the person who answers with --as NAME.")
+        raise typer.BadParameter("Specify who is answering with --as NAME.")
     with database.open() as queue:
         if is_service(database.url) and by not in (None, queue.settings.principal):
             refuse(f"This token belongs to {queue.settings.principal!r}. To answer as {by!r}, use that person's token.")

@@ -68,10 +68,12 @@ def resolve(
     and the other filters: recovery resolve --state failed --until 1d
     """
     if (task_id is None) == (wanted.state is None) or wanted.state not in (None, *TASK_BAD_ENDS, CANCELLED):
-        raise typer.BadParameter("Name one task, or select tasks with --state failed, expired, hop_limit or cancelled.")
+        raise typer.BadParameter(
+            "Specify one task, or select tasks with --state failed, expired, hop_limit or cancelled."
+        )
     if task_id is None and result is not None:
         raise typer.BadParameter(
-            "--result applies to a single task. Name one, or omit --result to close all matching tasks."
+            "--result applies to a single task. Specify one, or omit --result to close all matching tasks."
         )
     value = _parsed(result)
     with database.open() as queue:

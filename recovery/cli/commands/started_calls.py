@@ -78,4 +78,4 @@ def started_call_warnings(queue: Queue, request: Task | None, calls: list[StepSt
     for call in calls:
         if call.state in (RUNNING, SUSPENDED) or call.task_id in claimed:
             name = f"{call.target!r} (task {str(call.task_id)[:ID_CHARACTERS]})"
-            yield f"Warning: The call to {name} had begun, and may have taken effect."
+            yield f"Warning: The call to {name} had already started, and may have taken effect."

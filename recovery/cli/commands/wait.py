@@ -37,7 +37,7 @@ NOTICE_SECONDS: Final = 3.0
 """The delay after which `recovery wait` prints why the task is still waiting."""
 SHOWN_FILES_MAX: Final = 10
 Follow = Annotated[
-    bool, typer.Option("--follow", help="If --if-open drops the task, wait for the one that does its work.")
+    bool, typer.Option("--follow", help="If --if-open drops the task, wait for the one that runs in its place.")
 ]
 Timeout = Annotated[float, duration_option("Stop waiting after this long, like 10m.")]
 
@@ -92,7 +92,7 @@ def agent_remarks(task: Task) -> Iterator[str]:
         yield f"Passed: {one_line('; '.join(str(result['check']).strip().splitlines()))}"
     if isinstance(result.get("kept_worktree"), str):
         yield f"Kept for 7 days: {one_line(result['kept_worktree'])}"
-        yield "The commit lacks this work:"
+        yield "Not included in the commit:"
         yield from _file_lines(result.get("uncommitted"))
     if isinstance(tools := result.get("denied_tools"), list) and tools:
         yield f"Denied tools: {one_line(', '.join(map(str, tools)))}. The work may be incomplete."
@@ -123,7 +123,7 @@ def wait(
     or did not end in time.
     """
     if (task_id is None) == (queue_name is None):
-        raise typer.BadParameter("Name a task, or a queue with --queue.")
+        raise typer.BadParameter("Specify a task, or a queue with --queue.")
     with database.open() as queue:
         try:
             if task_id is None:

@@ -42,11 +42,11 @@ WAIT_SECONDS: Final = 0.05
 PLACE_BYTES: Final = 1_000_000
 SAME_URL_REMEDY: Final = "Give it the same URL, or leave out --url and RECOVERY_URL."
 BOUND_TOO_LATE: Final = (
-    "The worker has connected before on_start, so it does not call your engine's do_connect listener or password "
+    "The worker connected before on_start, so it does not call your engine's do_connect listener or password "
     "function. Bind the sessions when the App is imported, or put the TLS settings and credentials into its URL."
 )
 NEEDS_APP: Final = (
-    "The code of {name} supplies the credentials for its database, and this command does not import it. Name a "
+    "The code of {name} supplies the credentials for its database, and this command does not import it. Pass a "
     "complete URL with --url, or run `recovery serve --app` and `recovery work --app`."
 )
 LIMIT_SETTINGS: Final = (
@@ -313,7 +313,7 @@ def place_of_app_in_subprocess(name: str, flags: AppPlace, *, is_url_named: bool
 
     Processes([Job(find)], grace_seconds=0, once=True).run()
     if not (data := answer.read()):
-        raise Misconfigured(f"The import of {name} has ended its process.")
+        raise Misconfigured(f"The process exited while importing {name}.")
     place: AppPlace | str = pickle.loads(data)
     if isinstance(place, str):
         raise Misconfigured(place)
@@ -342,7 +342,7 @@ def load_app(name: str) -> App:
     if name in imported_apps:
         return imported_apps[name]
     if ":" not in name:
-        raise Misconfigured("An App is written as MODULE:NAME, for example shop:app.")
+        raise Misconfigured("Specify the App as MODULE:NAME, for example shop:app.")
     app: object = handlers.load(name)
     if not isinstance(app, App):
         hint = " To call a factory, write --app 'MODULE:NAME()'." if callable(app) else ""

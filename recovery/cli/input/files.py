@@ -68,7 +68,7 @@ def text_chunks(stream: BufferedReader) -> Iterator[str]:
             yield decoder.decode(data, has_ended)
     except UnicodeDecodeError as error:
         yield error.object[: error.start].decode(encoding)
-        raise InvalidEnvelope(f"It is not text in {encoding.upper()}. Save it as UTF-8.") from None
+        raise InvalidEnvelope(f"It is not valid {encoding.upper()}. Save it as UTF-8.") from None
 
 
 def _read_available(stream: BufferedReader) -> bytes:
@@ -100,7 +100,7 @@ def read_text(name: str, bytes_max: int) -> str:
                     raise InvalidEnvelope("It is binary data, not text.")
                 if size_bytes > bytes_max:
                     raise InvalidEnvelope(
-                        f"It has more than {bytes_max} bytes. Shorten it, or refer to it by its path."
+                        f"It is larger than {bytes_max} bytes. Shorten it, or refer to it by its path."
                     )
     except InvalidEnvelope as error:
         source = "Standard input" if name == STANDARD_INPUT else f"The file {name!r}"

@@ -28,7 +28,7 @@ AttemptsMax = Annotated[int | None, _limit("The highest max_attempts that a mess
 def _retention_seconds(text: str) -> float:
     seconds = duration()(text)
     if not RETENTION_SECONDS_MIN <= seconds <= 100_000 * WEEK_SECONDS:
-        raise typer.BadParameter("Write a time from 3d to 100000w, like 90d.")
+        raise typer.BadParameter("Expected a duration from 3d to 100000w, like 90d.")
     return seconds
 
 

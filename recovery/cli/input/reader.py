@@ -82,7 +82,7 @@ class MessageReader:
                 )
         yield from self._batch(has_ended=True)
         if self.item:
-            raise InvalidEnvelope("The input ends before the ] of its list. It may have been cut off.")
+            raise InvalidEnvelope("The input ends before the ] of its list. It may have been truncated.")
 
     def _batch(self, *, has_ended: bool) -> Iterator[list[Entry]]:
         entries = []

@@ -55,7 +55,9 @@ def checked_targets(
     for target in webhooks:
         name = checked_text(target.name, "recipient")
         if any(other.name == name and other.url != target.url for other in targets):
-            raise UsageError("to", f"{name!r} has two receivers, and each would get only some replies. Name one.")
+            raise UsageError(
+                "to", f"{name!r} has two receivers, and each would get only some replies. Specify only one."
+            )
         if (secret := secrets.get(name, secrets.get("", secret_variable(WEBHOOK_SECRET)))) is None:
             raise UsageError(
                 "secret_file", f"The webhook for {name!r} needs a secret: use --secret-file or {WEBHOOK_SECRET}."

@@ -127,7 +127,7 @@ def _as_command_line_value(value: Any, parameter: Any) -> bool | str | list[str]
             raise ValueError("It must be true or false.")
         return value
     if parameter.nargs == -1 and not isinstance(value, list):
-        raise ValueError('It must be a list of words, like ["./check", "--strict"].')
+        raise ValueError('It must be a list of strings, like ["./check", "--strict"].')
     if value == [] and _is_option(parameter):  # Click would silently use the default for an empty list.
         raise ValueError("It is empty. Give a value, or leave out the key.")
     if parameter.multiple or parameter.nargs == -1:

@@ -43,7 +43,7 @@ from recovery.model.messages import (
 from recovery.model.validation import checked_text
 
 routes: Final = Routes()
-Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, for the record.")]
+Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, recorded in the history.")]
 WARNINGS: Final = {"warnings": described(list_of(STRING), "What the retry may repeat or leave out.")}
 RETRIED: Final = object_of({"task": described(STRING, "The id of the retry."), "duplicate": BOOLEAN}, WARNINGS)
 EXPIRES_IN: Final = Field(OPTIONS["expires_in"] | OPTIONAL_DURATION).described(

@@ -13,7 +13,7 @@ from recovery.model.durations import NUMBER, exact_span
 COUNT_MAX: Final = 1_000_000
 PERIOD_SECONDS: Final = {"second": 1, "minute": 60, "hour": 3_600, "day": 86_400}
 CHARACTERS_MAX: Final = 100
-USAGE: Final = f"Write rate like 600/minute: 1 to {COUNT_MAX} per second, minute, hour or day."
+USAGE: Final = f"rate must look like 600/minute: 1 to {COUNT_MAX} per second, minute, hour or day."
 _RATE: Final = re.compile(rf"(?i)({NUMBER}) *(?:/| (?:per|every|an?) ) *([0-9a-z].*)")
 
 
@@ -43,7 +43,9 @@ def _parsed(text: str) -> Rate:
             if count > COUNT_MAX:
                 raise _refusal(USAGE)
             return Rate(int(count), period)
-    raise _refusal("rate must come to a whole number per second, minute, hour or day. Round it to one of these.")
+    raise _refusal(
+        "rate must be equivalent to a whole number per second, minute, hour or day. Round it to one of these."
+    )
 
 
 def _refusal(sentence: str) -> InvalidEnvelope:

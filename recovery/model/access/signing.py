@@ -25,8 +25,8 @@ def checked_secret(secret: object, *, is_standard: bool) -> str:
         raise InvalidEnvelope(sentence, field="secret", limit=CHARACTERS_MAX)
     if is_standard and len(standard_key(secret)) < KEY_BYTES_MIN:
         raise InvalidEnvelope(
-            f"secret must be {PREFIX} and at least {KEY_BYTES_MIN} bytes in base64. "
-            f'To make one: echo "{PREFIX}$(openssl rand -base64 32)"',
+            f"secret must be {PREFIX} and at least {KEY_BYTES_MIN} bytes in base64. To generate one: echo "
+            f'"{PREFIX}$(openssl rand -base64 32)"',
             field="secret",
             limit=KEY_BYTES_MIN,
         )

@@ -18,7 +18,7 @@ def checked_template(template: object, option: str = "title") -> str:
     """Validate and return a template such as `Issue {issue.number}`. Raises InvalidEnvelope for a stray brace."""
     text: str = TITLE.check(template, option)
     if re.search("[{}]", PART.sub("", text)):
-        rule = "Name a field of the body like {issue.title}, without spaces, and write {{ or }} for a brace."
+        rule = "Refer to a field of the body like {issue.title}, without spaces, and write {{ or }} for a brace."
         raise InvalidEnvelope(f"{option} has a brace that encloses no field. {rule}", field=option)
     return text
 

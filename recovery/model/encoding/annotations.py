@@ -22,7 +22,7 @@ from recovery.model.encoding.comparison import field_names, first_difference
 
 PROBLEMS_MAX: Final = 10
 _UNPACK_REMEDY: Final = (
-    ". Unpack needs a TypedDict whose keys can be names of parameters, and whose types are imported at module level."
+    ". Unpack needs a TypedDict whose keys are valid parameter names, and whose types are imported at module level."
 )
 _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
     str: (str,),

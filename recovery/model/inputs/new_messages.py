@@ -210,8 +210,8 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
     )
     if message.keep is not None and message.keep > settings.retention_seconds:
         raise InvalidEnvelope(
-            f"keep must be at most the retention, which is {settings.retention_seconds / 86_400:g} days. To keep tasks "
-            "longer, raise the setting retention_seconds.",
+            f"keep must be at most the retention period, which is {settings.retention_seconds / 86_400:g} days. To "
+            "keep tasks longer, raise the setting retention_seconds.",
             field="keep",
             limit=settings.retention_seconds,
         )

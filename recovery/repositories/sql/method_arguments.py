@@ -34,7 +34,7 @@ def message_to_send(to: str | Message, payload: Payload | None, settings: Settin
             )
         return own_message(to, payload, settings, **{"message_id": None, **chosen})
     if payload is not None:
-        raise InvalidEnvelope("A Message has its payload already. Leave out payload.", field="payload")
+        raise InvalidEnvelope("A Message already has a payload. Leave out payload.", field="payload")
     return listed_message(replace(to, **replacing_alternatives(chosen)), "to", settings)
 
 

@@ -30,7 +30,7 @@ def row_maker(row_type: type[Row], columns: tuple[str, ...]) -> Callable[[Iterab
     """
     declared = {name for base in row_type.__mro__ for name in inspect.get_annotations(base)}
     if missing := declared.difference(columns):
-        raise TypeError(f"The query lacks these columns of {row_type.__name__}: {', '.join(sorted(missing))}")
+        raise TypeError(f"The query is missing these columns of {row_type.__name__}: {', '.join(sorted(missing))}")
     # Attribute access is faster on named tuples than on SQLAlchemy's rows.
     fields = namedtuple("fields", map(str.__str__, columns))  # type: ignore[misc]
     return partial(tuple.__new__, type(row_type.__name__, (fields, row_type), {}))

@@ -16,8 +16,8 @@ from recovery.storage.folders import data_folder, make_data_folder
 from recovery.storage.log import warn_once
 
 SYSTEM_CERTIFICATES: Final = (
-    "Your engine's SSLContext does not list its certificates, so the queue's own connections trust the system's. To "
-    "choose them, give the context a cafile, or set PGSSLROOTCERT."
+    "Your engine's SSLContext does not expose its CA certificates, so the queue's own connections use the system "
+    "trust store. To use other CAs, give the context a cafile, or set PGSSLROOTCERT."
 )
 
 

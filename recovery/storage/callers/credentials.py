@@ -40,7 +40,7 @@ SAME_IN_ASYNCPG: Final = frozenset(
 )
 PLAIN_TYPES: Final = (str, int, float, list, tuple, os.PathLike)
 REMEDY: Final = (
-    "Give the queue a URL with all that it needs, such as "
+    "Give the queue a complete URL, such as "
     'App(url="postgresql://user@host/name?sslmode=verify-full&sslrootcert=/path/ca.pem").'
 )
 UNREADABLE_CONTEXT: Final = (
@@ -49,23 +49,24 @@ UNREADABLE_CONTEXT: Final = (
 )
 ASYNC_PASSWORD: Final = (
     "The queue's own connections are made outside your event loop, so they cannot await your engine's password "
-    "function. Make it a plain function."
+    "function. Make it synchronous."
 )
 REFUSED_BY_POOLER: Final = (
-    "The pooler refuses the search_path or role in your engine's server_settings, so the queue connects without them. "
-    "If its tables are not in the default schema, name theirs with schema=."
+    "The pooler rejects the search_path or role in your engine's server_settings, so the queue connects without them. "
+    "If its tables are not in the default schema, specify their schema with schema=."
 )
 UNKNOWN_TLS: Final = (
     "The queue's URL has no sslmode, and does not get the TLS settings that your own code may give to your engine "
     f"(creator=, or a do_connect listener). {REMEDY}"
 )
 LISTENER_FAILED: Final = (
-    "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Call again. The queue "
-    f"calls it in its own threads, outside any request. If it needs a request, avoid it: {REMEDY}"
+    "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Try again. The "
+    f"queue calls it in its own threads, outside any request. If it needs a request context, bypass it: {REMEDY}"
 )
 WITHOUT_LISTENER: Final = (
-    "Your engine's do_connect listener or password function raised {error}, so the queue has connected without it. The "
-    "queue calls it in its own threads, outside any request. If it demands TLS, add that sslmode to your engine's URL."
+    "Your engine's do_connect listener or password function raised {error}, so the queue connected without it. The "
+    "queue calls it in its own threads, outside any request. If it requires TLS, add that sslmode to your engine's "
+    "URL."
 )
 OTHER_USER: Final = (
     "Your engine's do_connect listener changes the URL's user. The queue's own connections serve all requests, so if "
@@ -86,7 +87,7 @@ def url_with_arguments(engine: sa.Engine) -> sa.URL:
     url = engine.url
     arguments = sqlalchemy_internals.connect_arguments(engine)
     if arguments is None and not (url.database or url.query):
-        raise Misconfigured("Your engine makes its connections with creator=, so name its database with url=.")
+        raise Misconfigured("Your engine creates its connections with creator=, so specify its database with url=.")
     in_url = _options_in_url(engine)
     options, _ = _for_libpq(engine.dialect, arguments or {})
     added = {name: value for name, value in options.items() if in_url.get(name) != value}
@@ -373,7 +374,7 @@ def _dsn_options(dsn: str) -> dict[str, str]:
         return {}
     with suppress(psycopg.Error):  # The error message may contain the password.
         return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(dsn).items()}
-    raise Misconfigured(f"The queue cannot read the dsn in your engine's connect_args. {REMEDY}")
+    raise Misconfigured(f"The queue cannot parse the dsn in your engine's connect_args. {REMEDY}")
 
 
 def _tls_options(value: Any) -> dict[str, str]:

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
 
 NEWER_TABLES: Final = (
-    "Warning: The tables of recovery have revision %s, from a newer release. Autogenerate may propose to drop those "
+    "Warning: The recovery tables are at revision %s, from a newer release. Autogenerate may propose to drop those "
     "that this release does not know. Remove such lines from the new script, or upgrade recovery."
 )
 IncludeName = Callable[[str | None, Any, Any], bool]
 
 DROPS_TABLES: Final = re.compile(rb"alembic_downgrade\([^)]*base")
 NO_DOWNGRADE: Final = (
-    "`alembic downgrade base` leaves the queue's tables. If your tests rely on it, add "
+    "`alembic downgrade base` does not drop the queue's tables. If your tests rely on it, add "
     'recovery.alembic_downgrade("base") to the downgrade of the revision that first calls alembic_upgrade.'
 )
 

@@ -70,7 +70,9 @@ class DowngradeChecks:
         if dependents := list(self._dependents(connection)):
             raise _dependents_refusal(", ".join(dependents))
         if not discard and connection.dialect.name != "sqlite" and connection.get_isolation_level() in SNAPSHOTS:
-            raise DowngradeRefused("Only READ COMMITTED shows all data that a downgrade deletes.", needs_discard=True)
+            raise DowngradeRefused(
+                "Checking a downgrade for data loss requires the isolation level READ COMMITTED.", needs_discard=True
+            )
         if not discard and (names := sorted(self._names_with_data(connection))):
             raise DowngradeRefused(
                 f"The downgrade to {self._target} would delete the data in {', '.join(names)}.", needs_discard=True
@@ -143,7 +145,9 @@ def check_unused(connection: sa.Connection, tables: Tables) -> None:
     """Raise DowngradeRefused if the queue has tasks or workers. This release cannot run on older tables."""
     for table in (tables.inbox, tables.workers):
         if connection.exec_driver_sql(f"SELECT 1 FROM {table.name} LIMIT 1").first():
-            raise DowngradeRefused("The queue is in use, and the installed release needs them.", needs_discard=True)
+            raise DowngradeRefused(
+                "The queue is in use, and the installed release needs these tables.", needs_discard=True
+            )
 
 
 @contextmanager

@@ -49,7 +49,7 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
     scripts = _scripts()
     start = start_of(connection, tables, stored)
     migration = _context(tables, start, _upgrade_steps(scripts, start, target), connection=connection)
-    ALEMBIC_LOG.info("Bringing the tables of recovery to their revision %s", target)
+    ALEMBIC_LOG.info("Upgrading the recovery tables to revision %s", target)
     with _alembic_silenced():
         run(migration, scripts, tables, start, target, report)
 
@@ -57,9 +57,9 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
 def downgrade(connection: sa.Connection, tables: Tables, stored: str, target: str, *, discard: bool) -> None:
     """Downgrade the tables, under the same conditions as `upgrade`. After DowngradeRefused, the caller rolls back."""
     if stored > VERSION:
-        raise DowngradeRefused(f"The tables have revision {stored}, which only a newer release can downgrade.")
+        raise DowngradeRefused(f"The tables are at revision {stored}, which only a newer release can downgrade.")
     if start_of(connection, tables, stored) == release_905cba8.REVISION:
-        raise DowngradeRefused("The tables are of release 0.1.0 (schema 0002), which has no downgrade.")
+        raise DowngradeRefused("The tables are from release 0.1.0 (schema 0002), which has no downgrade.")
     scripts = _scripts()
     migration = _context(tables, stored, _downgrade_steps(scripts, stored, target), connection=connection)
     with _alembic_silenced():
@@ -149,7 +149,9 @@ def run_downgrade(
     if connection is not None:
         checks.run(connection, discard=discard)  # A downgrade that is refused anyway should block nobody.
     elif not discard:
-        raise DowngradeRefused("Printed SQL cannot check whether a downgrade would delete data.", needs_discard=True)
+        raise DowngradeRefused(
+            "An offline (--sql) migration cannot check whether a downgrade would delete data.", needs_discard=True
+        )
     if migration.dialect.name == "postgresql":
         _lock(migration, _lock_modes(tables, sql))
         if connection is not None:
@@ -312,4 +314,4 @@ def _scripts() -> ScriptDirectory:
     for folder in (package / "migrations", package.parent / "migrations"):
         if (folder / "env.py").is_file():
             return ScriptDirectory(str(folder))
-    raise Misconfigured("The migrations are missing from this installation. Install it again from its source.")
+    raise Misconfigured("The migrations are missing from this installation. Reinstall recovery from source.")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
 LEFT_OPEN: Final = (
-    "Warning: %s has left a transaction of its session open. The transaction keeps its locks, which on SQLite block "
+    "Warning: %s left a transaction open in its session. The transaction still holds its locks, which on SQLite block "
     "even this worker, and the next task may commit its changes. Close the session before the handler returns (a "
     "scoped_session has remove()), or let the worker do that: @app.task(session=True)."
 )

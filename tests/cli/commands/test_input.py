@@ -39,7 +39,7 @@ def test_attachments_follow_the_text(command):
     (command.folder / "notes").write_text("Zoë", encoding="utf-16")
     command.run("send", "--as", "me", "Review", "--attach", "-", "--attach", "notes", stdin="DIFF")
     command.run("send", "--as", "me", "Review", "-", stdin="DIFF")
-    assert "more than 1048576 bytes" in command.run("send", "--as", "me", "--attach", "-", stdin="x" * 2**21).err
+    assert "larger than 1048576 bytes" in command.run("send", "--as", "me", "--attach", "-", stdin="x" * 2**21).err
     assert "binary" in command.run("send", "--as", "me", "--attach", "/dev/zero").err
     assert payloads(command) == [{"prompt": "Review\n\nDIFF\n\nnotes:\nZoë"}, {"prompt": "Review\n\nDIFF"}]
 
@@ -69,7 +69,7 @@ def test_a_list_from_powershell(command):
 @reaches_recursion_limit
 def test_a_refusal_names_the_true_cause(command):
     causes = {
-        b'{"payload": {"name": "Zo\xeb"}}': "not text in UTF-8",
+        b'{"payload": {"name": "Zo\xeb"}}': "not valid UTF-8",
         b'{"payload": {}, "run_at": "2030-01-05 08:00"}': "run_at has no time zone",
         b'{"payload": {}, "deadline": "05/01/2030"}': "deadline must be an ISO 8601 time",
         b"// orders": "no comments",

@@ -154,8 +154,8 @@ def test_flags_are_the_defaults_of_a_file(command, database_url):
     ("flags", "text"),
     [
         (("--delay", "soon"), "like 30s"),
-        (("--run-at", "2100-01-01T08:00"), "--run-at with its offset"),
-        (("--deadline", "600"), "--deadline with its offset"),
+        (("--run-at", "2100-01-01T08:00"), "--run-at with a UTC offset"),
+        (("--deadline", "600"), "--deadline with a UTC offset"),
         (("--delay", "0", "--run-at", "2100-01-01T08:00Z"), "--delay or --run-at, not both"),
         (("--reply-to", "ann", "--no-reply"), "not both"),
         (("--priority", "10"), "from 0 to 9"),

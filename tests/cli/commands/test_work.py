@@ -101,10 +101,10 @@ def test_a_handler_that_kills_its_process_or_has_to_be_killed(command, function,
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("handlers_here", "written as MODULE:FUNCTION"),
+        ("handlers_here", "handler as MODULE:FUNCTION"),
         ("nowhere:good", "No module named 'nowhere'"),
         ("handlers_here:nothing", "has no attribute 'nothing'"),
-        ("handlers_here:takes_nothing", "a function of the payload"),
+        ("handlers_here:takes_nothing", "a callable that takes the payload"),
         ("broken_here:good", "ValueError at broken_here.py:1."),
     ],
 )

@@ -113,7 +113,7 @@ def test_17_3_a_full_queue_delays_a_resume(queue, clock):
     late = queue.resume(late)
     clock.advance(LEASE_SECONDS)
     (other,) = claims(queue)
-    with pytest.raises(Busy, match="Resume again later"):
+    with pytest.raises(Busy, match="concurrency limit"):
         queue.resume(late)
     queue.finish(other, None)
     assert (queue.resume(late).attempt, claims(queue)) == (1, [])

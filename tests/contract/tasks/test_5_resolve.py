@@ -176,5 +176,5 @@ def test_5_9_a_confirmed_list_does_not_reach_a_later_retry(queue):
     task_id = failed(queue)
     queue.retry(task_id)
     queue.fail(queue.claim("w", ["merge"]), "timed out again")
-    assert "retried meanwhile" in str(queue.retry_batch([task_id], only_named=True)[0])
+    assert "already been retried" in str(queue.retry_batch([task_id], only_named=True)[0])
     assert not queue.retry_batch([task_id])[0].duplicate

@@ -398,7 +398,7 @@ def test_11_6_the_lock_of_another_is_waited_out(database_url, tmp_path, caplog):
     other = sqlite3.connect(sa.make_url(database_url).database, check_same_thread=False, isolation_level=None)
 
     def release():
-        wait_for(lambda: "waits for a lock" in caplog.text)
+        wait_for(lambda: "is waiting for a lock" in caplog.text)
         other.close()
 
     def handler(payload, task):

@@ -144,7 +144,7 @@ def test_9_22_server_settings_that_the_pooler_refuses_are_left_out(database_url,
     charge = app.task(lambda: None, name="charge")
     assert not charge.send().duplicate
     app.get_queue().engine.dispose()
-    assert "The pooler refuses the search_path" in caplog.text
+    assert "The pooler rejects the search_path" in caplog.text
 
 
 @pytest.mark.parametrize("kind", ["session", "async session", "own connection"])

@@ -24,4 +24,4 @@ def benchmarks_module(module: str) -> ModuleType:
     for name in PLACES:
         if importlib.util.find_spec(name) is not None:
             return importlib.import_module(f"{name}.{module}")
-    raise Misconfigured("the benchmarks are missing from this installation. Install it again from its source.")
+    raise Misconfigured("the benchmarks are missing from this installation. Reinstall recovery from source.")

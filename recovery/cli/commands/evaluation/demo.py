@@ -114,7 +114,11 @@ def run(queue: Queue, receiver: Receiver, url: str) -> None:
     step(4, "A late result from worker-1 arrives. It is refused.", is_refused(queue, claim))
 
     delivery = queue.dispatch_once(LosesAnswers(receiver))
-    step(5, "The reply is delivered, but the receiver's answer is lost.", delivery and delivery.state == "pending")
+    step(
+        5,
+        "The reply is delivered, but the receiver's acknowledgement is lost.",
+        delivery and delivery.state == "pending",
+    )
     delivery = queue.dispatch_once(receiver)
     step(6, "The reply is delivered again. The receiver already has it.", delivery and delivery.duplicate)
 

@@ -55,7 +55,7 @@ def doctor(
     The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors.
     """
     if (app and handler) or (queues and not (app or handler)):
-        raise typer.BadParameter("Name the code with either --app or --handler. --queue needs one of them.")
+        raise typer.BadParameter("Specify the code with either --app or --handler. --queue needs one of them.")
     try:
         with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
             findings = list(_rehearsal_findings(queue, app, handler, queues)) if app or handler else queue.doctor()
@@ -66,7 +66,7 @@ def doctor(
         text = wrapped(f"{finding.severity:<7}  {one_line(finding.sentence)}", indent_cells=9) + repair
         print(json.dumps(asdict(finding)) if as_json else text)
     if not (findings or as_json or app or handler):
-        print("Nothing is wrong.", file=sys.stderr)
+        print("No problems found.", file=sys.stderr)
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))
 
 
@@ -94,7 +94,7 @@ def _rehearsal_findings(
                 sentence = f"{quoted_text(label(task))} in {task.queue!r}{verdict}: {prediction.reason}"
                 command = suggested("show", task.task_id[:ID_CHARACTERS])
                 yield Finding("error" if prediction.outcome == FAILS else "warning", sentence, command)
-    counts = f"{outcomes[GOES_ON]} would go on, {outcomes[DIFFERS]} would differ, {outcomes[FAILS]} would fail."
+    counts = f"{outcomes[GOES_ON]} would continue, {outcomes[DIFFERS]} would differ, {outcomes[FAILS]} would fail."
     counts += f" Cannot tell: {outcomes[CANNOT_TELL]}." * bool(outcomes[CANNOT_TELL])
     partly = f" {partly_checked} would take a new step first; their later steps were not checked." * bool(
         partly_checked

@@ -35,7 +35,9 @@ class RateSql(Sql):
         """
         allowed, seconds = parse_rate(rate)
         if count > allowed:
-            sentence = f"The rate is {rate}, so at most {allowed} messages can be sent at once. Send smaller batches."
+            sentence = (
+                f"The rate limit is {rate}, so at most {allowed} messages can be sent at once. Send smaller batches."
+            )
             raise InvalidEnvelope(sentence, field="rate", limit=allowed)
         bucket = sa.select(table.c.rate_used, table.c.rate_used_at).where(condition)
         row = self.fetch_first(RateRow, bucket.with_for_update())

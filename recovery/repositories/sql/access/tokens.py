@@ -52,7 +52,7 @@ class TokenSql(Sql):
         """Generate a token with the given permissions, store its hash, and return the token."""
         if "/" in checked_text(name, "name") or len(name.encode()) > NAME_BYTES_MAX:
             raise InvalidEnvelope(
-                f"name must have at most {NAME_BYTES_MAX} bytes, and no slash.", field="name", limit=NAME_BYTES_MAX
+                f"name must be at most {NAME_BYTES_MAX} bytes, with no slash.", field="name", limit=NAME_BYTES_MAX
             )
         if expires_in is not None:
             expires_in = checked_seconds(expires_in, "expires_in", 0.001, SECONDS_MAX)

@@ -83,7 +83,7 @@ class WebhookSql(Sql):
             raise InvalidEnvelope(f"A token has the name {name!r}. Give the webhook another name.", field="name")
         existing = self.find(name)
         if existing is not None and not replaces:
-            sentence = f"There is already a webhook {name!r}. Choose another name, or use the option replace."
+            sentence = f"There is already a webhook {name!r}. Choose another name, or use the replace option."
             raise InvalidEnvelope(sentence, field="name")
         if webhook.secret is None:
             webhook = checked_webhook(replace(webhook, secret=default_secret(webhook.kind, existing)))

@@ -67,7 +67,7 @@ def _check_payload(payload: object) -> None:
         raise InvalidEnvelope("payload must be the text of the reply.", field="payload")
     if len(payload) > REPLY_BYTES_MAX:
         raise InvalidEnvelope(
-            f"payload must have at most {REPLY_BYTES_MAX} bytes.", field="payload", limit=REPLY_BYTES_MAX
+            f"payload must be at most {REPLY_BYTES_MAX} bytes.", field="payload", limit=REPLY_BYTES_MAX
         )
     if not is_storable(payload):
         raise InvalidEnvelope("payload must not contain NUL or lone surrogates.", field="payload")
@@ -77,4 +77,4 @@ def _refuse_awaitable(result: object) -> None:
     if inspect.isawaitable(result):
         if inspect.iscoroutine(result):
             result.close()
-        raise Misconfigured("apply must be a plain function. It returned an awaitable, so nothing was done.")
+        raise Misconfigured("apply must be a synchronous function. It returned an awaitable, so nothing was done.")

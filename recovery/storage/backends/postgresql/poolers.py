@@ -18,7 +18,7 @@ from recovery.storage.log import warn_once
 
 IS_DIRECT: Final = "recovery.is_direct"
 PREPARES_BEHIND_POOLER: Final = (
-    "Your engine prepares statements behind a connection pooler, where they can fail or be confused with another "
+    "Your engine uses prepared statements behind a connection pooler, where they can fail or collide with another "
     "client's. Create the engine with connect_args={arguments}. You do not need this with a pooler in session mode, "
     "or one that tracks prepared statements, such as PgBouncer 1.22 or later with max_prepared_statements above 0."
 )

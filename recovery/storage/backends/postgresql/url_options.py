@@ -74,7 +74,7 @@ def refusal(error: Exception) -> Misconfigured | None:
         return Misconfigured(UNNAMED_OPTION)
     remedy = "Remove it, or use its libpq equivalent."
     if unknown[1] in SCHEMA_OPTIONS:
-        remedy = "Remove it, and name the schema with --schema, RECOVERY_SCHEMA, or the argument schema= in Python."
+        remedy = "Remove it, and specify the schema with --schema, RECOVERY_SCHEMA, or the argument schema= in Python."
     elif unknown[1].startswith("ssl"):
         remedy = "Configure TLS with sslmode, sslrootcert, sslcert and sslkey instead."
     return Misconfigured(f"psycopg does not recognize the URL's option {unknown[1]!r}. {remedy}")

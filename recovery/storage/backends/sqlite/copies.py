@@ -23,12 +23,12 @@ from recovery.storage.disk import sync
 
 TRIES_MAX: Final = 3
 TARGET_DAMAGED: Final = (
-    "The database that you are replacing is damaged. Stop all programs that use it, move its file aside together with "
+    "The database that you are replacing is corrupt. Stop all programs that use it, move its file aside together with "
     "the -wal and -shm files, and restore again."
 )
 LOCKS_LOST: Final = (
-    "This process keeps opening the files of the database, so SQLite loses its locks during the backup. No copy was "
-    "made. Stop whatever reads or copies them, or run `recovery backup` in a process of its own."
+    "This process keeps opening the database files, so SQLite loses its locks during the backup. No copy was made. "
+    "Stop whatever reads or copies them, or run `recovery backup` in a separate process."
 )
 
 
@@ -93,7 +93,7 @@ def copy_file(url: sa.URL, source: Path, file: Path) -> None:
         try:
             _copy(connection, file)
         except module.DatabaseError as error:
-            raise Misconfigured("The file is not a SQLite database, or it is damaged.") from error
+            raise Misconfigured("The file is not a SQLite database, or it is corrupt.") from error
 
 
 def replace(url: sa.URL, source: Path, target: Path) -> None:

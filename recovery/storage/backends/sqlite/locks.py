@@ -51,7 +51,7 @@ FILES: Final = "recovery.files"
 """The key in `connection.info` for the connection's `LockedFiles`."""
 PATIENCE_SECONDS: Final = 5.0
 FILES_REPLACED: Final = (
-    "The database file was deleted or replaced while it was being opened. Nothing was changed. Call again."
+    "The database file was deleted or replaced while it was being opened. Nothing was changed. Try again."
 )
 
 

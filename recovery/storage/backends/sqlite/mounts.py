@@ -35,12 +35,13 @@ def check_place(path: str) -> None:
     mounted, system = mount_of(path)
     if mounted and Path(path).exists() and Path(path).stat().st_nlink > 1:
         raise Misconfigured(
-            "The database file has a second name (a hard link), and SQLite would write a second log. "
-            "Remove one of the names."
+            "The database file has more than one hard link, and SQLite would keep a separate WAL for each. Remove the "
+            "extra links."
         )
     if mounted == path:
         raise Misconfigured(
-            "The database file is mounted by itself, so its log is not shared. Mount the folder that contains it."
+            "The database file is mounted as a single file, so its WAL is not shared. Mount the folder that contains "
+            "it."
         )
     if system in NETWORK_FILE_SYSTEMS:
         raise Misconfigured(
@@ -54,7 +55,7 @@ def corruption_warning(path: str) -> str | None:
     """Return a warning if the file is on a shared folder or FUSE mount that could corrupt it, and otherwise None."""
     _, system = mount_of(os.path.realpath(path))
     if system in SHARED_FOLDERS or (system.partition(".")[0] == "fuse" and system not in LOCAL_FUSE):
-        return f"{path} is on a shared folder or FUSE mount ({system}), where SQLite files can get damaged."
+        return f"{path} is on a shared folder or FUSE mount ({system}), where SQLite files can be corrupted."
     return None
 
 
