@@ -72,7 +72,6 @@ SKIPS_MIN: Final = 3
 NEARLY_FULL: Final = 0.9
 """The share of its backlog limit from which a queue is reported."""
 LARGE_TASKS: Final = 50_000
-LARGE_BACKLOG: Final = 200
 AFTER_FAILURES: Final = "tasks have failed in a row"
 STOPPING: Final = "it is stopping"
 OWN_REASONS: Final = (
@@ -160,9 +159,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *finder.skipping_schedules(),
     )
     attention = tuple(sorted(concerns, key=_urgency))
-    large = [
-        backlogs.summary(status, is_served=status in served) for status in queues if status.waiting >= LARGE_BACKLOG
-    ]
+    large = filter(None, (backlogs.summary(status, is_served=status in served) for status in queues))
     return Overview(finder.now, attention, tuple(queues), tuple(workers), to_deliver, finder.is_large(), tuple(large))
 
 

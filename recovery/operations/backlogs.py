@@ -22,7 +22,8 @@ from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, BacklogHistory
-from recovery.operations.sampling import Sample, complete_sample, is_work
+from recovery.operations.open_tasks import SAMPLES
+from recovery.operations.sampling import Sample, complete_sample, is_in_share, is_work
 from recovery.operations.workload_statistics import MINUTE, WorkloadSql
 from recovery.repositories.sql.common import Sql, cached_alias, first_by
 from recovery.repositories.sql.entries import TASK, EntryKind
@@ -37,6 +38,7 @@ BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
 """A backlog must be at least this old and this large to be reported, because short bursts are normal."""
 RECENT_SECONDS: Final = 900
+LARGE_BACKLOG: Final = 200
 KEY_HISTORY_SECONDS_MIN: Final = 600
 """The minimum length of history that is needed to analyze a single key's backlog.
 
@@ -67,6 +69,9 @@ class Backlog(NamedTuple):
     """False if the task that holds the key is idle, for example because it sleeps or waits for an answer."""
     lacks_history: bool = False
     """True for a key whose tasks have `keep`. The summaries of deleted tasks are not broken down by key."""
+    first_number: int | None = None
+    first_deadline: float = math.inf
+    """The lowest number and the earliest deadline among its blocked tasks."""
 
 
 class Backlogs(Sql):
@@ -76,6 +81,7 @@ class Backlogs(Sql):
         super().__init__(workload.unit)
         self._workload = workload
         self.now = workload.now
+        self._by_queue: dict[str, list[Backlog]] = {}
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus], *, has_pause: bool) -> Iterator[Concern]:
         """Report if a queue's workers are not keeping up, with the likely cause. Yields at most one `Concern`."""
@@ -94,17 +100,38 @@ class Backlogs(Sql):
                 yield Concern(kind, count, f"{sentence}. {cause[0].upper()}{cause[1:]}", command, status.queue)
                 return
 
-    def summary(self, status: QueueStatus, *, is_served: bool) -> LargeBacklog:
-        """Name the function that makes up most of a queue's claimable tasks, and estimate how long they will take."""
-        tasks = self.tables.tasks
-        sample = sa.select(function_name(self.tables)).select_from(tasks)
-        counts = Counter(self.execute(sample.where(self._workload.open.is_sampled(status.queue))).scalars())
+    def summary(self, status: QueueStatus, *, is_served: bool) -> LargeBacklog | None:
+        """For a large backlog, name the function that makes up most of it, and estimate how long it will take."""
+        backlog = self.of_queue(status)[0]
+        if backlog.size < LARGE_BACKLOG:
+            return None
+        counts = self._function_counts(self._workload.open.is_sampled(status.queue), status.waiting)
+        if blocked := backlog.size - status.waiting:
+            is_sampled = is_in_share(self.tables.tasks.c.number, min(1.0, SAMPLES / blocked))
+            is_counted = sa.case((is_sampled, self._has_busy_key(status.queue)), else_=sa.false())
+            counts += self._function_counts(self._is_blocked(status.queue) & is_counted, blocked)
         function = next((name for name, count in counts.items() if 2 * count > counts.total()), None)
-        # Before the backlog began, the workers may have been idle. And more of them may have just been started.
-        waited = self.now - (status.oldest_at or self.now)
-        periods = {min(waited, MINUTE), min(waited, RECENT_SECONDS)} if is_served and waited >= STEP_SECONDS else ()
-        rate = max((self._workload.start_rate(status.queue, seconds) for seconds in periods), default=0.0)
-        return LargeBacklog(status.queue, status.waiting, function, status.waiting / rate if rate else None)
+        waited = self.now - backlog.oldest_at
+        seconds = None
+        if is_served and waited >= STEP_SECONDS:
+            # Other functions may be quicker, or pass the backlog with a higher priority, so go by this one's own rate.
+            rate = self._current_rate(status.queue, function, waited)
+            seconds = (backlog.size if function is None else counts[function]) / rate if rate else None
+        return LargeBacklog(status.queue, backlog.size, function, seconds)
+
+    def _function_counts(self, is_sampled: sa.ColumnElement[bool], total: int) -> Counter[str | None]:
+        """Estimate from a sample how many of `total` tasks each function has."""
+        sample = sa.select(function_name(self.tables)).select_from(self.tables.tasks).where(is_sampled)
+        counts = Counter(self.execute(sample).scalars())
+        return Counter({name: round(total * count / counts.total()) for name, count in counts.items()})
+
+    def _current_rate(self, queue: str, function: str | None, waited: float) -> float:
+        """Return the starts per second in the shortest recent period that has a few. Before `waited`, it was idle."""
+        for period in (MINUTE, 4 * MINUTE, RECENT_SECONDS):
+            starts = self._workload.start_count(queue, function, min(period, waited))
+            if starts >= STARTS_MIN / 2:
+                break
+        return starts / min(period, waited)
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
         """Return the backlog of the whole queue, followed by separate backlogs for up to two keys.
@@ -112,12 +139,18 @@ class Backlogs(Sql):
         A key can fall behind even though the queue keeps up. The keys chosen are the one with the most blocked tasks,
         and the one with the most newly blocked tasks.
         """
+        if status.queue not in self._by_queue:
+            self._by_queue[status.queue] = self._read_backlogs(status)
+        return self._by_queue[status.queue]
+
+    def _read_backlogs(self, status: QueueStatus) -> list[Backlog]:
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
             return [claimable]
         tasks = self.tables.tasks
         size = sa.func.count()
         oldest_at = sa.func.min(tasks.c.available_at)
+        first_number = sa.func.min(tasks.c.number)
         recent_size = size.filter(tasks.c.available_at > self.now - RECENT_SECONDS)
         is_counted = self._has_busy_key(status.queue)
         by_key = sa.select(
@@ -126,6 +159,9 @@ class Backlogs(Sql):
             tasks.c.key,
             is_counted.label("is_busy"),
             sa.func.count(tasks.c.keep).label("keep_count"),
+            first_number.label("first_number"),
+            sa.func.min(first_number).filter(is_counted).over().label("total_first_number"),
+            sa.func.min(sa.func.min(tasks.c.deadline)).over().label("first_deadline"),
             sa.func.sum(size).filter(is_counted).over().label("total_size"),
             sa.func.min(oldest_at).filter(is_counted).over().label("total_oldest_at"),
             sa.func.row_number().over(order_by=(size.desc(), tasks.c.key)).label("rank"),
@@ -137,9 +173,21 @@ class Backlogs(Sql):
         total = claimable
         if rows and rows[0].total_size:
             total = Backlog(claimable.size + int(rows[0].total_size), min(claimable.oldest_at, rows[0].total_oldest_at))
+            total = total._replace(first_number=rows[0].total_first_number, first_deadline=rows[0].first_deadline)
         return [
             total,
-            *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy), row.keep_count > 0) for row in rows),
+            *(
+                Backlog(
+                    row.size,
+                    row.oldest_at,
+                    row.key,
+                    bool(row.is_busy),
+                    row.keep_count > 0,
+                    row.first_number,
+                    row.first_deadline,
+                )
+                for row in rows
+            ),
         ]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
@@ -225,9 +273,7 @@ class Backlogs(Sql):
         last_number = self._workload.last_number
         is_blocked = self._waiting(queue, backlog.key)[0]
         self._add(history, complete_sample(tasks, is_blocked), since, sa.cast(sa.null(), sa.Double), sa.true())
-        first_waiting = (
-            self.execute(sa.select(sa.func.min(tasks.c.number + 0)).where(is_blocked)).scalar() or last_number
-        )
+        first_waiting = backlog.first_number or last_number
         for group in self._workload.open.claimable(queue) if backlog.key is None else ():
             history.add(group.open, group.age, None)
             first_waiting = min(first_waiting, group.first_number)
@@ -319,8 +365,7 @@ class Backlogs(Sql):
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]
         safe_from = self.now + min(backlog.size / rate, forecast.seconds)
         claimable = self._workload.open.claimable(status.queue) if backlog.key is None else ()
-        blocked_at_risk = sa.select(sa.exists().where(in_time[0], tasks.c.deadline + 0 < safe_from))
-        if not (any(group.first_deadline < safe_from for group in claimable) or self.execute(blocked_at_risk).scalar()):
+        if min(part.first_deadline for part in (backlog, *claimable)) >= safe_from:
             return 0
         # `line` is the key that a task waits for, or NULL for a claimable task.
         line = sa.case((tasks.c.state == states.BLOCKED, tasks.c.key)).label("line")

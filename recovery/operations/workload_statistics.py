@@ -111,13 +111,15 @@ class WorkloadSql(Sql):
         """The pending and running tasks."""
         return OpenTasks(self.unit)
 
-    def start_rate(self, queue: str, seconds: float) -> float:
-        """Return how many tasks of a queue have started per second in the last `seconds`."""
+    def start_count(self, queue: str, function: str | None, seconds: float) -> float:
+        """Return how many tasks of a queue, or of one of its functions, have started in the last `seconds`."""
         tasks = self.tables.tasks
         has_started = (tasks.c.claimed_at > self.now - seconds, tasks.c.state != states.PENDING)
         started = sa.select(tasks.c.number).where(tasks.c.queue.concat("") == queue, *has_started)
+        if function is not None:
+            started = started.where(function_name(self.tables) == function)
         totals = (sa.select(sa.func.sum(sample.restrict(started).subquery().c.weight)) for sample in self._samples)
-        return float(sum(self.execute(total).scalar() or 0 for total in totals)) / seconds
+        return float(sum(self.execute(total).scalar() or 0 for total in totals))
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:

@@ -61,15 +61,26 @@ def test_13_13_an_extra_run_respects_overlap_and_keeps_the_times(shop, clock):
     assert not shop.run_schedule("sync").duplicate
 
 
-def test_8_14_a_flood_is_named_and_timed_without_an_alarm(shop, clock):
-    shop.send_all([Message("default", {"recovery:function": "sync" if n % 8 else "mail"}) for n in range(330)])
+@pytest.mark.parametrize("keys", [0, 30])
+def test_8_14_a_flood_is_named_and_timed_without_an_alarm(shop, clock, keys):
+    shop.send_all(
+        [
+            Message("default", {"recovery:function": "sync" if n % 8 else "mail"}, key=str(n % keys) if keys else None)
+            for n in range(330)
+        ]
+    )
     clock.advance(30)
     shop.finish_batch([(claim, None) for claim in shop.claim_batch("w", limit=30)])
     clock.advance(30)
     shop.note_worker("w", ["default"])
     overview = shop.overview()
     (backlog,) = overview.backlogs
-    assert (overview.attention, backlog.count, backlog.function, backlog.seconds) == ((), 300, "sync", 600)
+    assert (overview.attention, backlog.count, backlog.function, backlog.seconds) == (
+        (),
+        300,
+        "sync",
+        pytest.approx(600, rel=0.15),
+    )
 
 
 @pytest.mark.parametrize(

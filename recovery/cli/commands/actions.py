@@ -42,7 +42,7 @@ OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. Implied when there is no terminal.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
 FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
-Now = Annotated[bool, typer.Option("--now", help="Run immediately, without waiting for a delay or a backoff.")]
+Now = Annotated[bool, typer.Option("--now", help="Skip any delay or backoff. Keys, limits and pauses still apply.")]
 ExpiresIn = Annotated[
     float | None,
     duration_option(
@@ -101,6 +101,9 @@ def retry(
             warn_before_retry(queue, names, from_start=from_start)
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
+        if now:
+            warn_of_pauses(queue)
+
         def run_again(batch: Sequence[str]) -> Lines:
             if now and is_open:
                 yield run_now(queue, batch[0], names[batch[0]], by, why, as_json=as_json)
@@ -121,6 +124,16 @@ def retry(
 
         # The service commits each retry separately, so use batches of one to print every committed retry.
         run_in_batches(list(reversed(names)), run_again, 1 if now or is_service(database.url) else RETRY_BATCH)
+
+
+def warn_of_pauses(queue: Queue) -> None:
+    """Say which pauses can still hold up the tasks that `--now` makes due."""
+    for name in dict.fromkeys(concern.queue or "" for concern in queue.overview().attention if concern.can_unpause):
+        command = suggested("unpause", name)
+        print(
+            wrapped(f"Warning: A pause still holds tasks in {name!r}. Once its cause is fixed, run: {command}"),
+            file=sys.stderr,
+        )
 
 
 def run_now(queue: Queue, task_id: str, name: str, by: str | None, why: str | None, *, as_json: bool) -> str:

@@ -64,7 +64,10 @@ class Charts:
 
 def _scaled(period: str, counted: Activity) -> Chart:
     intervals = counted.intervals
-    highest = max(max(each.arrived, each.done + max(each.failed, each.failed_attempts)) for each in intervals)
+    highest = max(interval.done + max(interval.failed, interval.failed_attempts) for interval in intervals)
+    arrived = max(interval.arrived for interval in intervals)
+    # One batch must not flatten the bars, so the line of arrivals may leave the chart.
+    highest = max(highest, min(arrived, 2 * highest)) or arrived
     round_numbers = (digit * 10**power for power in itertools.count() for digit in (2, 4, 6, 8, 10))
     return Chart(
         period,
