@@ -12,7 +12,9 @@ from urllib.parse import quote, urlencode
 
 import sqlalchemy as sa
 from starlette.concurrency import run_in_threadpool
-from starlette.datastructures import MutableHeaders
+from starlette.datastructures import Headers, MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.middleware.exceptions import ExceptionMiddleware
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Router
@@ -59,12 +61,14 @@ class Dashboard:
         self._app = app
         self._login_url = login_url
         self._roles = {"operator": operator} | ({} if viewer is None else {"viewer": viewer})
-        self._page: tuple[object, Router] | None = None
+        self._page: tuple[object, ASGIApp] | None = None
         for role, function in self._roles.items():
             try:
                 inspect.signature(function).bind(None)
             except TypeError as error:
                 raise Misconfigured(f"{role} must be a function that takes the request, and returns a name.") from error
+            if any(hasattr(each.default, "dependency") for each in inspect.signature(function).parameters.values()):
+                raise Misconfigured(f"FastAPI does not run Depends() for {role}. Check the login inside the function.")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -117,8 +121,11 @@ class Dashboard:
     def _refusal(self, error: Exception | None = None) -> ASGIApp:
         if isinstance(error, OUTAGES):
             return PlainTextResponse(NO_DATABASE, 503, HEADERS | {"Refresh": "5"})
+        challenge = Headers(error.headers or {}).get("www-authenticate", "") if isinstance(error, HTTPException) else ""
+        if challenge.startswith("Basic"):  # The browser asks for the password.
+            return PlainTextResponse("Sign in.", 401, HEADERS | {"WWW-Authenticate": challenge})
         if error is not None:
-            warn_once(f"The dashboard has refused a user, because its operator or viewer raised {origin(error)}.")
+            warn_once(f"The dashboard denied access, because its operator or viewer raised {origin(error)}.")
         if (login_url := self._login_url) is None:
             return PlainTextResponse("Sign in as a user who may see this page.", 403, HEADERS)
         return lambda scope, *channels: to_sign_in(Request(scope), login_url)(scope, *channels)
@@ -145,13 +152,14 @@ class Dashboard:
 
         return answer
 
-    def _router(self) -> Router:
+    def _router(self) -> ASGIApp:
         # A mounted application gets no lifespan events, and a test or a fork changes the App's queue.
         queue = call_in_contexts(self._app, self._app.database.current_queue)
         key = (os.getpid(), database_runtime(queue).transactions)
         page = self._page
         if page is None or page[0] != key:
-            page = self._page = (key, Router(Page(Service(queue)).views(), redirect_slashes=False))
+            router = Router(Page(Service(queue)).views(), redirect_slashes=False)
+            page = self._page = (key, ExceptionMiddleware(router))
         return page[1]
 
 
@@ -159,7 +167,7 @@ def _checked_name(answer: object) -> str | None:
     if isinstance(answer, str) and answer.strip() and is_text_key(str(answer)):
         return str(answer)
     if answer:
-        warn_once("The dashboard has refused a user. Its operator and viewer must return a name of up to 128 bytes.")
+        warn_once("The dashboard denied access. Its operator and viewer must return a name of up to 128 bytes.")
     return None
 
 

@@ -77,13 +77,13 @@ def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
     """Yield the tasks that match a filter, for a bulk cancellation. A filter without a state matches all open tasks.
 
     A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child. The
-    tasks of `on_abandoned` hooks clean up after a cancellation, so they match only if the filter names their function.
+    tasks of `on_abandoned` hooks clean up after a cancellation, so they match only by their queue or function.
     """
     seen = set()
     children = {}
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
         for task in matching_tasks(queue, replace(wanted, state=state), newest=state not in (SUSPENDED, PENDING)):
-            if task.message_id.startswith(HOOK_PREFIX) and wanted.function is None:
+            if task.message_id.startswith(HOOK_PREFIX) and wanted.function is None and wanted.queue is None:
                 continue
             if task.caller is not None:
                 children[task.task_id] = task

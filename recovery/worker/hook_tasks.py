@@ -7,24 +7,33 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from recovery.app.abandoned_hooks import AbandonedHook
 from recovery.app.application import App, FunctionRoutes, Route
+from recovery.app.task_functions import TaskFunction
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Failed
 from recovery.model.messages import Claim, Task
 from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.public import UnitRunner
-from recovery.repositories.sql.tasks.abandoned import AbandonedSql, HookSubscription, hook_message_id
+from recovery.repositories.sql.tasks.abandoned import (
+    AbandonedSql,
+    HookSubscription,
+    depth_in,
+    hook_depth,
+    hook_message_id,
+)
 from recovery.worker.loop import NO_ANSWER, logger
 
 SEARCH_SECONDS: Final = 5.0
 LOOK_BACK_SECONDS: Final = {0.0: 60.0, 60.0: 3_600.0, 3_600.0: math.inf}
 """How far a search looks back, by the seconds between two such searches. An ending can commit long after its time."""
 BATCH_TASKS: Final = 100
+APP: Final = "app"
+HOOK_QUEUE_SUFFIX: Final = ".abandoned"
 NEEDS_DATABASE: Final = (
     "The App has an on_abandoned hook, and a worker with a token cannot search for ended tasks. Give this worker the "
     "URL of the database."
@@ -41,7 +50,10 @@ class HookTasks:
         self._queue = queue
         self._app = app
         self._hooks: dict[HookSubscription, AbandonedHook] = {}
-        self.routes = [each for route in routes for each in self._with_hooks(route)]
+        self.function_names: set[str | None] = set()
+        self.routes = [self._with_hooks(route) for route in routes]
+        if app.abandoned_hooks and hook_depth not in app.database.carry:
+            app.database.carry = (*app.database.carry, hook_depth)
         if self._hooks and queue.runtime.is_service:
             raise Misconfigured(NEEDS_DATABASE)
         self._created_at = time.monotonic()
@@ -51,26 +63,38 @@ class HookTasks:
         self._lock = threading.Lock()
         self._has_found = False
 
-    def _with_hooks(self, route: Route | FunctionRoutes) -> Iterator[Route | FunctionRoutes]:
+    def _with_hooks(self, route: Route | FunctionRoutes) -> Route | FunctionRoutes:
         queue = route.queues[0]
         app_hooks = self._app.abandoned_hooks
+        # A queue of their own keeps hook tasks clear of the other's pause and limits, and of workers without the hook.
+        own = FunctionRoutes((queue + HOOK_QUEUE_SUFFIX,))
         if isinstance(route, Route):
-            yield route
-            if app_hooks:  # In the handler's own queue, a worker without the hook would pass its tasks to the handler.
-                own = FunctionRoutes((f"{queue}.abandoned",))
-                self._add(app_hooks, "app", queue, own, {None: "app_on_abandoned"})
-                yield own
-            return
-        shared = replace(route, routes=dict(route.routes))
-        for name, own_route in route.routes.items():
-            own_hooks = own_route.function.abandoned_hooks if own_route.function else ()
-            self._add(own_hooks, f"{name}()", queue, shared, {name: f"{name}.on_abandoned"})
-        if route.routes:
-            self._add(app_hooks, "app", queue, shared, {name: f"{name}.app_on_abandoned" for name in route.routes})
-        yield shared
+            self._add(app_hooks, APP, queue, own, {None: "app_on_abandoned"})
+            shared = FunctionRoutes(
+                route.queues, route.slots, route.pause_after, pause_all=route.pause_all, handler=route
+            )
+        else:
+            shared = route
+            for name, function in ((name, each.function) for name, each in route.routes.items()):
+                self._add(_hooks_of(function), f"{name}()", queue, own, {name: f"{name}.on_abandoned"}, function)
+            if route.routes:
+                self._add(app_hooks, APP, queue, own, {name: f"{name}.app_on_abandoned" for name in route.routes})
+        self.function_names.update(own.routes)
+        # They share the slots, so that a worker with one slot can still interrupt a plain function.
+        return (
+            replace(shared, queues=route.queues + own.queues, routes=shared.routes | own.routes)
+            if own.routes
+            else route
+        )
 
     def _add(
-        self, hooks: Sequence[AbandonedHook], owner: str, queue: str, to: FunctionRoutes, names: dict[str | None, str]
+        self,
+        hooks: Sequence[AbandonedHook],
+        owner: str,
+        queue: str,
+        to: FunctionRoutes,
+        names: dict[str | None, str],
+        parser: TaskFunction[..., ..., Any] | None = None,
     ) -> None:
         """Add task functions for one owner's hooks. They are named by position, so renaming a hook loses no task."""
         inherited = ("max_attempts", "backoff", "timeout_seconds")
@@ -82,8 +106,10 @@ class HookTasks:
             hook_app.routes[to.queues[0]] = to
             options: dict[str, Any] = {**hook.options, "queue": to.queues[0], "claim": True}
             for name in functions.values():
-                function = hook_app.task(_task_function(self._app, hook), name=name, **options)
-            self._hooks[HookSubscription(owner + suffix, queue, to.queues[0], functions, function.max_attempts)] = hook
+                function = hook_app.task(_task_function(self._app, hook, parser), name=name, **options)
+            self._hooks[
+                HookSubscription(owner + suffix, queue, to.queues[0], functions, function.max_attempts, owner == APP)
+            ] = hook
 
     def send_some(self) -> float:
         """Send the next batch of hook tasks, and return the seconds until this should be called again."""
@@ -141,18 +167,29 @@ class HookTasks:
         return time.monotonic() - (self._hooks[hook].registered_at if self.is_in_test else self._created_at)
 
 
-def _task_function(app: App, hook: AbandonedHook) -> Callable[..., Any]:
+def _hooks_of(function: object) -> tuple[AbandonedHook, ...]:
+    """Return a task function's hooks. One that was registered again, for a second queue, keeps those that it had."""
+    return _hooks_of(function.function) + function.abandoned_hooks if isinstance(function, TaskFunction) else ()
+
+
+def _task_function(app: App, hook: AbandonedHook, parser: TaskFunction[..., ..., Any] | None) -> Callable[..., Any]:
     """Return a function that takes a claim, perhaps a session, and a task's id, and calls the hook with that task."""
+
+    def call_hook(session: Sequence[object], task: Task) -> Any:
+        if parser is not None:
+            return hook.function(*session, replace(task, payload=parser._as_received(task.payload)))
+        hook_depth.set(str(depth_in(task.carried) + 1))
+        return hook.function(*session, task)
 
     def call(claim: Claim, *session: object, task_id: str) -> Any:
         task = _still_abandoned(app.get_queue(), claim, task_id)
-        answer = task and hook.function(*session, task)
+        answer = task and call_hook(session, task)
         return answer if inspect.iscoroutine(answer) else None
 
     async def call_async(claim: Claim, *session: object, task_id: str) -> None:
         queue = app.get_queue()
         if task := await app.database.outside_loop(queue, lambda: _still_abandoned(queue, claim, task_id)):
-            await hook.function(*session, task)
+            await call_hook(session, task)
 
     function: Any = call_async if inspect.iscoroutinefunction(hook.function) else call
     names = ("claim", "session", "task_id") if hook.options.get("session") else ("claim", "task_id")

@@ -3,9 +3,11 @@
 import re
 
 import pytest
+from fastapi import Depends
+from fastapi.security import HTTPBasic
 from starlette.testclient import TestClient
 
-from recovery import App, Message, Queue, Unavailable
+from recovery import App, Message, Misconfigured, Queue, Unavailable
 from recovery.http.dashboard import Dashboard
 from recovery.http.page import Page
 from recovery.http.service import Service
@@ -110,3 +112,10 @@ def test_8_23_the_page_reports_an_outage_and_keeps_trying(shop, client, monkeypa
     answer = client.get(f"{PREFIX}/")
     assert (answer.status_code, answer.headers["refresh"]) == (503, "5")
     assert "The database is unavailable" in answer.text
+
+
+def test_8_23_a_dependency_is_refused_and_basic_authentication_works():
+    check = Depends(bool)
+    with pytest.raises(Misconfigured, match="Depends"):
+        Dashboard(App(), operator=lambda _, is_admin=check: is_admin and "ada")
+    assert TestClient(Dashboard(App(), operator=HTTPBasic())).get("/").headers["www-authenticate"].startswith("Basic")

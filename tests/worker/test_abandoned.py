@@ -5,8 +5,10 @@ import contextvars
 import os
 import random
 import signal
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 from pathlib import Path
 
 import pytest
@@ -84,11 +86,11 @@ def test_4_40_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, c
 
 def test_4_40_a_retry_while_the_hook_task_waits_spares_the_row(exports):
     task_id = exports.cancelled("row")
-    exports.queue.pause("default")
+    exports.queue.pause("default.abandoned")
     exports.run()
     assert len(sent(exports.queue)) == 2
     exports.queue.retry(task_id)
-    exports.queue.unpause("default")
+    exports.queue.unpause("default.abandoned")
     assert exports.run() == []
 
 
@@ -99,7 +101,8 @@ def test_4_40_the_hook_task_inherits_context_but_no_restrictions(exports):
     context.run(tenant.set, "acme")
     context.run(exports.cancelled, "row", key="k", keep=60, budget_usd=1)
     exports.send("fills the queue", delay=60)
-    exports.queue.limit("default", backlog=1)
+    exports.queue.limit("default", backlog=1, rate="1/h")
+    exports.queue.pause("default")
     assert exports.run() == [("row", "cancelled"), ("tenant", "acme")]
     assert {(task.key, task.keep, task.budget_usd, task.reply_to) for task in sent(exports.queue)[2:]} == {(None,) * 4}
 
@@ -127,6 +130,43 @@ def test_4_40_aliases_and_handlers_are_covered_but_not_the_functions_of_others(e
         exports.queue.cancel(exports.queue.send(queue, {"recovery:function": function, "row": function}).task_id)
     asyncio.run(run_claimable_async(exports.queue, exports.app))
     assert (exports.heard, sorted(queues)) == ([("dump", "cancelled")], ["default", "mail"])
+
+
+def test_4_40_a_function_keeps_its_hook_in_its_former_queue(exports):
+    former = exports.app.task(exports.export, queue="former")
+    exports.queue.send(former.message("bad"))
+    assert exports.run() == [("bad", "failed")]
+
+
+def test_4_40_a_hook_gets_the_arguments_as_its_function_does_and_passes_the_backlog(exports):
+    @exports.app.task(max_attempts=1)
+    def build(day: date, run: int = 1): ...
+
+    build.on_abandoned(lambda task: exports.heard.append((task.payload["day"], task.payload["run"])))
+    exports.send("earlier")
+    exports.queue.cancel(exports.queue.send(build.message(date.min)).task_id)
+    Worker(exports.queue, exports.app).step()
+    assert exports.heard == [(date.min, 1)]
+
+
+def test_4_40_an_alert_that_fails_does_not_alert_forever(exports):
+    exports.app.on_abandoned(lambda _: exports.export.send("bad"))
+    exports.send("bad")
+    assert len(exports.run()) == 4
+
+
+def test_4_40_a_hook_leaves_a_handler_in_the_thread_that_can_be_interrupted(exports):
+    app = App()
+    app.handler("default")(lambda _: threading.get_ident())
+
+    @app.on_abandoned
+    async def note(task):
+        exports.heard.append(task.state)
+
+    exports.cancelled("row")
+    task_id = exports.send("good")
+    run_claimable(exports.queue, app)
+    assert (exports.queue.task(task_id).result, exports.heard) == (threading.get_ident(), ["cancelled"])
 
 
 def test_4_40_run_request_runs_the_hook(exports):
@@ -183,9 +223,9 @@ def test_4_40_a_wrong_hook_is_refused(options, text):
 
 def test_4_40_a_bulk_cancel_spares_hook_tasks(exports):
     exports.cancelled("row")
-    exports.queue.pause("default")
+    exports.queue.pause("default.abandoned")
     exports.run()
-    assert not list(to_cancel(exports.queue, TaskFilter(queue="default")))
+    assert not list(to_cancel(exports.queue, TaskFilter(state="pending")))
     assert list(to_cancel(exports.queue, TaskFilter(function="export.on_abandoned")))
 
 

@@ -5,27 +5,33 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 
 import pytest
+import sqlalchemy as sa
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy.orm import sessionmaker
 
 from recovery import App, Misconfigured, RecoveryError, handlers
 from recovery.testing import temporary_queue
 from recovery.worker import EmbeddedWorker, Worker
+from recovery.worker.execution.state import SILENCER, task_logger
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
 
 EXITING = """
 import asyncio, sys, threading, time, recovery
+from concurrent.futures import ThreadPoolExecutor
 from recovery.worker import EmbeddedWorker
 app = recovery.App(url=sys.argv[1], principal="shop")
 running = threading.Semaphore(0)
 
 @app.task
 def hangs():
-    running.release()
-    time.sleep(600)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(time.sleep, 600)
+        running.release()
 
 @app.task
 async def needs_a_pool():
@@ -46,6 +52,12 @@ def app(database_url):
     app = App(url=database_url, principal="shop")
     yield app
     app.database.current_queue().close()
+
+
+@pytest.fixture(autouse=True)
+def _restore_logging():
+    yield
+    task_logger.addHandler(SILENCER)
 
 
 def test_4_39_async_functions_run_in_the_applications_loop(app):
@@ -121,7 +133,7 @@ def test_4_39_a_thread_keeps_its_task_through_an_error_and_a_stop(app, caplog):
     assert queue.task(slow_id).state == "running"
     may_end.set()
     assert queue.wait(slow_id, 30).attempts == 1
-    assert "starts again in 1 s: KeyError" in caplog.text
+    assert "will restart in 1 s: KeyError" in caplog.text
     assert "secret" not in caplog.text
 
 
@@ -155,3 +167,56 @@ def test_4_39_flask_sessions_hooks_and_tracebacks(database_url, caplog, capfd):
         db.engine.dispose()
     assert "Traceback" in caplog.text
     assert capfd.readouterr() == ("", "")
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_39_hung_threads_do_not_stop_the_worker_for_good(app, monkeypatch):
+    monkeypatch.setattr("recovery.worker.embedded.embedded_worker.STUCK_SECONDS_MAX", 3)
+    may_end = threading.Event()
+    hung = app.task(lambda: may_end.wait(60), name="hangs", timeout_seconds=0.1).send()
+    quick = app.task(lambda: 1, name="quick").send()
+    with EmbeddedWorker(app, grace_seconds=0) as worker:
+        wait_for(lambda: not worker.is_working)
+        assert app.get_queue().result(quick.task_id, 30) == 1
+        may_end.set()
+        app.get_queue().wait(hung.task_id, 30)
+
+
+@pytest.mark.slow
+def test_4_39_a_stop_ends_an_import_at_its_next_write(app, plain_engine):
+    has_written = threading.Event()
+
+    @app.task(session=sessionmaker(plain_engine))
+    def load(session):
+        while True:
+            session.execute(sa.text("DELETE FROM receipts"))
+            has_written.set()
+            time.sleep(0.02)
+
+    task_id = load.send().task_id
+    with EmbeddedWorker(app, grace_seconds=0):
+        has_written.wait(30)
+    wait_for(lambda: app.get_queue().task(task_id).attempts == 0)
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_39_a_result_does_not_count_after_on_stop_has_closed_what_it_needs(app):
+    is_closed = threading.Event()
+    app.on_stop(is_closed.set)
+    task_id = app.task(lambda: is_closed.wait(60), name="load").send().task_id
+    with EmbeddedWorker(app, grace_seconds=0):
+        wait_for(lambda: app.get_queue().task(task_id).state == "running")
+    wait_for(lambda: app.get_queue().task(task_id).state == "pending")
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_4_39_a_slow_call_in_to_thread_is_not_repeated(app):
+    @app.task(timeout_seconds=0.1, max_attempts=1)
+    async def mail():
+        await asyncio.to_thread(time.sleep, 1)
+
+    with EmbeddedWorker(app):
+        assert app.get_queue().wait(mail.send().task_id, 30).state == "done"

@@ -28,6 +28,11 @@ def exits_by_signal() -> bool:
     return signal.SIGTERM in getattr(server, "_captured_signals", ())
 
 
+def dies_at_sigterm() -> bool:
+    """Return whether nothing handles SIGTERM, as under waitress. uWSGI handles it where Python cannot see that."""
+    return signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and "uwsgi" not in sys.modules
+
+
 def _is_main_thread_in(module: str, function: str) -> bool:
     if module not in sys.modules:
         return False

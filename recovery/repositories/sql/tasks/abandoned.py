@@ -7,12 +7,14 @@ entries together with the task, so a mark lasts exactly as long as it is needed.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.carrying import decoded_values
 from recovery.model.encoding import canonical
 from recovery.model.inputs.new_messages import HOOK_PREFIX, NewMessage, message_from
 from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, function_of
@@ -28,6 +30,16 @@ from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.storage.clock import NOW
 from recovery.storage.schema import UNUSUAL_END, in_state, last_event_at
 
+PRIORITY: Final = 9
+DEPTH_MAX: Final = 3
+hook_depth: Final[ContextVar[str]] = ContextVar("recovery_hook_depth")
+"""Carried by what an App's hook sends. Without a limit, an alert that fails would cause another alert, forever."""
+
+
+def depth_in(carried: Mapping[str, str] | None) -> int:
+    """Return how many runs of an App's hook have led to a task."""
+    return next((depth for depth in range(DEPTH_MAX + 1) if (carried or {}).get(hook_depth.name) == str(depth)), 0)
+
 
 @dataclass(frozen=True, eq=False)
 class HookSubscription:
@@ -39,6 +51,7 @@ class HookSubscription:
     hook_functions: Mapping[str | None, str]
     """The function of the hook task, by the function of the ended task. The key None stands for a handler's tasks."""
     max_attempts: int
+    is_of_app: bool
 
     @property
     def subject(self) -> str:
@@ -112,12 +125,13 @@ class AbandonedSql(Sql):
 
     def _message(self, hook: HookSubscription, row: StoredTaskRow) -> NewMessage | None:
         function = hook.hook_functions.get(None) or hook.hook_functions.get(function_of(decoded(row.payload)))
-        if function is None:
+        if function is None or (hook.is_of_app and depth_in(decoded_values(row.carried)) == DEPTH_MAX):
             return None
         payload = {FUNCTION_KEY: function, "task_id": row.task_id}
         message = message_from(row.sender, hook.hook_queue, payload, self.settings, message_id="hook", reply_to=None)
         message_id = hook_message_id(row.task_id, function)
-        inherited = {name: getattr(row, name) for name in ("priority", "carried", "traceparent", "title")}
+        inherited = {name: getattr(row, name) for name in ("carried", "traceparent")}
+        inherited["title"] = row.title or f"Hook for task {row.task_id[:12]}"
         task_id = canonical.task_id(row.sender, message_id)
         message = replace(message, message_id=message_id, task_id=task_id, **inherited)
-        return replace(message, max_attempts=hook.max_attempts, has_default_attempts=False)
+        return replace(message, priority=PRIORITY, max_attempts=hook.max_attempts, has_default_attempts=False)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import concurrent.futures.thread
 import contextvars
+import math
 import sys
 import threading
 import time
@@ -13,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from copy import copy
 from functools import cache, partial
+from importlib import import_module
 from typing import Any, Final, Self
 
 from recovery import handlers
@@ -20,10 +23,12 @@ from recovery.app.application import App, call_in_contexts
 from recovery.app.database_choice import is_in_test
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.storage.forks import call_after_fork, notice_fork, reset_after_fork
+from recovery.storage.log import warn_once
 from recovery.storage.settings import Backoff
 from recovery.worker.embedded import hosts
 from recovery.worker.execution.runner import call_hooks, run_to_end
 from recovery.worker.execution.scheduler import Scheduler
+from recovery.worker.execution.state import SILENCER, task_logger
 from recovery.worker.loop import NO_ANSWER, STEP_SECONDS, logger
 from recovery.worker.worker import Worker, own_event_loop
 
@@ -32,6 +37,16 @@ INTERRUPT_SECONDS: Final = 0.6
 RELEASE_SECONDS: Final = 0.8
 """How long an exiting process waits for the database to release its tasks."""
 RESTART_BACKOFF: Final = Backoff(1, 2, 30)
+STUCK_SECONDS_MAX: Final = 30.0
+ALL_STUCK: Final = (
+    "All slots of a queue are held by threads that do not end. Give their network calls a timeout, or use "
+    "`recovery work`, which can kill them."
+)
+SERVER_START_SECONDS: Final = 10.0
+NO_GRACE: Final = (
+    "SIGTERM would kill this process at once, so the tasks of its EmbeddedWorker would get no grace period. Before "
+    "you start the server, call: signal.signal(signal.SIGTERM, lambda *_: sys.exit())"
+)
 PRELOADED: Final = (
     "An EmbeddedWorker cannot start in a server's master process, because its threads do not survive a fork. With "
     "gunicorn, leave out --preload, or call start() in the post_worker_init hook. With uWSGI, add --lazy-apps."
@@ -59,6 +74,16 @@ class _ThreadWorker(Worker):
             self.error = error
         self.has_ended = True
         _workers.discard(self)
+
+    def stuck_seconds(self) -> float:
+        """Return how long interrupted threads have held all slots of a queue, or 0 if they do not."""
+        stuck = [attempt for attempt in self.execution_state.run.attempts.copy() if attempt.is_stuck]
+        since = math.inf
+        for slots in self.slots:
+            times = [attempt.interrupted_at for attempt in stuck if attempt.claim.queue in slots.queues]
+            if len(times) >= slots.count:
+                since = min(since, max(times))
+        return max(0.0, time.monotonic() - since)
 
     def has_stopped(self) -> bool:
         """Return whether the worker has ended, or is no longer worth waiting for."""
@@ -91,8 +116,8 @@ class EmbeddedWorker:
 
     @property
     def is_working(self) -> bool:
-        """Whether the worker is running and can reach its database. Use this in a health check."""
-        if self._worker is None or self._worker.has_ended:
+        """Whether the worker is running, can reach its database, and is not stuck. Use this in a health check."""
+        if self._worker is None or self._worker.has_ended or self._worker.stuck_seconds():
             return False
         return not self._worker.execution_state.stopping and self._worker.execution_state.lost_since is None
 
@@ -115,7 +140,7 @@ class EmbeddedWorker:
         self._request_stop()
         if (supervisor := self._supervisor) is not None:
             loop = supervisor.get_loop()
-            while loop.is_running() and loop is not asyncio._get_running_loop() and not supervisor.done():
+            while loop.is_running() and self._loop_thread != threading.get_ident() and not supervisor.done():
                 time.sleep(STEP_SECONDS / 5)
 
     def __enter__(self) -> Self:
@@ -171,6 +196,12 @@ class EmbeddedWorker:
         handlers.is_embedded.set(True)
         worker = new_worker()
         _stop_at_exit()
+        task_logger.removeHandler(SILENCER)  # Web servers do not configure logging, and failures must not be silent.
+        self._loop_thread = threading.get_ident()
+        self._check_signal_at = time.monotonic() + SERVER_START_SECONDS
+        has_async_writes = any(each.is_async and each.new_session for slots in worker.slots for each in slots.callees)
+        if has_async_writes and worker.queue.runtime.url.get_backend_name() == "sqlite":
+            self._app.database.writing_loop = asyncio.get_running_loop()
         await worker._start_hooks()
         self._is_stopping = False
         self._worker = worker
@@ -201,6 +232,9 @@ class EmbeddedWorker:
                     worker.has_ended = True
             if hosts.exits_by_signal():
                 await _until(_release_tasks, RELEASE_SECONDS)
+                _warn_of_unreleased()
+            for attempt in worker.execution_state.run.attempts.copy() if self._app.stop_hooks else ():
+                attempt.was_interrupted = True  # A hook may close what it uses, so its result cannot be trusted.
             await call_hooks(self._app.stop_hooks)
         finally:
             self._request_stop()
@@ -209,6 +243,10 @@ class EmbeddedWorker:
     def _has_stopped(self, worker: _ThreadWorker) -> bool:
         if self._is_stopping or hosts.is_reloader():
             self._request_stop()
+        elif worker.stuck_seconds() >= STUCK_SECONDS_MAX:
+            worker.execution_state.abort(Misconfigured(ALL_STUCK))
+        elif time.monotonic() > self._check_signal_at and hosts.dies_at_sigterm():
+            warn_once(NO_GRACE)
         return worker.has_stopped()
 
     def _request_stop(self) -> None:
@@ -232,7 +270,7 @@ async def _until(condition: Callable[[], bool], seconds: float = float("inf")) -
 
 def _log_restart(error: BaseException, seconds: float) -> None:
     cause = error if isinstance(error, RecoveryError) else f"{handlers.origin(error)}\n{handlers.trace(error)}"
-    logger.error("The worker has stopped, and starts again in %g s: %s", seconds, cause)
+    logger.error("The worker stopped, and will restart in %g s: %s", seconds, cause)
 
 
 def _release_tasks() -> bool:
@@ -243,20 +281,31 @@ def _release_tasks() -> bool:
     return not stopped
 
 
+def _warn_of_unreleased() -> None:
+    for worker in _workers.copy():
+        for attempt in worker.execution_state.run.attempts.copy() if worker.execution_state.is_exiting else ():
+            logger.warning("Task %s could not be released, so it waits for its lease.", attempt.claim.task_id[:12])
+
+
+def _exit() -> None:
+    workers = _workers.copy()
+    for embedded in _started.copy():
+        embedded._request_stop()
+    for embedded in _started.copy():
+        embedded.stop()
+    until = time.monotonic() + RELEASE_SECONDS
+    while not _release_tasks() and time.monotonic() < until:
+        time.sleep(STEP_SECONDS / 5)
+    _warn_of_unreleased()
+    if any(worker.execution_state.is_past_grace() for worker in workers):
+        # The pools of interrupted tasks have daemon threads, like the slots, but Python would wait for them anyway.
+        joined = getattr(concurrent.futures.thread, "_threads_queues", {})
+        for thread in [thread for thread in threading.enumerate() if thread.daemon]:
+            joined.pop(thread, None)
+
+
 @cache
 def _stop_at_exit() -> None:
-    def give_grace() -> None:
-        for embedded in _started.copy():
-            embedded._request_stop()
-        for embedded in _started.copy():
-            embedded.stop()
-
-    def release() -> None:
-        give_grace()
-        until = time.monotonic() + RELEASE_SECONDS
-        while not _release_tasks() and time.monotonic() < until:
-            time.sleep(STEP_SECONDS / 5)
-
+    import_module("concurrent.futures.process")  # Its exit hook must run after ours, so it is registered first.
     # By the time of `atexit`, every thread pool refuses work, which would fail the running tasks. This hook is earlier.
-    getattr(threading, "_register_atexit", atexit.register)(give_grace)
-    atexit.register(release)
+    getattr(threading, "_register_atexit", atexit.register)(_exit)
