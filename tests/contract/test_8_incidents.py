@@ -492,7 +492,7 @@ def test_8_14_a_pause_counts_the_tasks_behind_its_keys_and_blames_no_key(queue, 
         updates = [Update(claim, Action.RELEASE, **paused) for claim in queue.claim_batch("w", 3)]
         queue.runtime.exchange(Exchange("w", updates))
     (concern,) = concerns(queue).values()
-    assert concern.sentence.startswith("3 of invoice() held by a pause, and 117 more wait for their keys")
+    assert "3 held by a pause, and 117 more wait for their keys" in concern.sentence
 
 
 @pytest.mark.slow
@@ -643,12 +643,12 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
     queue.runtime.exchange(Exchange("w", updates))
     queue.note_worker("w")
     invoices, mails = queue.overview().attention
-    others = "Unpausing 'default' also resumes its other paused functions"
-    assert invoices.sentence == f"5 of invoice() held by a pause, next trial in 42 s: {MISSING.format(1)}. {others}"
-    assert mails.sentence.startswith("2 of mail() held by a pause")
+    advice = "Fix the cause, and they resume by themselves"
+    assert invoices.sentence == f"invoice(): {MISSING.format(1)}. 5 held by a pause, next trial in 42 s. {advice}"
+    assert (mails.sentence.partition(":")[0], mails.count) == ("mail()", 2)
     assert queue.workload().queues[0].arrived == 7
     assert run("recovery status").splitlines()[2] == "Needs attention"
-    assert invoices.command == "recovery unpause default"
+    assert invoices.command.startswith("recovery show ")
     queue.unpause("default")
     assert list(concerns(queue)) == ["retrying"]
     assert len(queue.claim_batch("w", 10)) == 7

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from recovery import Message, Queue, Unauthorized, WrongState
+from recovery.queue.selection import BulkCancel
 from recovery.testing import run_claimable, sent
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, envelope
@@ -211,18 +212,18 @@ def test_8_17_a_bulk_cancel_touches_only_what_was_confirmed(api, firm, monkeypat
 
 
 def test_8_17_a_bulk_cancel_of_pending_tasks_spares_those_that_start_meanwhile(api, firm, monkeypatch):
-    """One starts and goes to sleep before the confirmation. Another is claimed in the middle of the batch."""
+    """One starts and goes to sleep before the confirmation. Another is claimed just before the batch."""
     firm.send_all([Message(name, {}) for name in ("sleeps", "runs", "waits")])
     page = Visitor(api, "boss", operates=True)
     assert "Cancel 3 tasks?" in page.get("/all/cancel?state=pending").text
     run_claimable(firm, app_of(sleeps=lambda _, task: task.sleep(60)))
-    cancel = Queue.cancel
+    cancel = BulkCancel.cancel_batches
 
-    def claim_and_cancel(queue, *arguments):
+    def claim_and_cancel(*arguments):
         firm.claim("w", ["runs"])
-        return cancel(queue, *arguments)
+        return cancel(*arguments)
 
-    monkeypatch.setattr(Queue, "cancel", claim_and_cancel)
+    monkeypatch.setattr(BulkCancel, "cancel_batches", claim_and_cancel)
     page.post("/all/cancel?state=pending")
     assert [task.state for task in sent(firm)] == ["pending", "running", "cancelled"]
 
