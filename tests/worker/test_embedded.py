@@ -21,7 +21,7 @@ from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
 
 EXITING = """
-import asyncio, sys, threading, time, recovery
+import asyncio, sys, threading, time, recovery, sqlalchemy.orm
 from concurrent.futures import ThreadPoolExecutor
 from recovery.worker import EmbeddedWorker
 app = recovery.App(url=sys.argv[1], principal="shop")
@@ -40,8 +40,16 @@ async def needs_a_pool():
         await asyncio.sleep(0.02)
     await asyncio.to_thread(int)
 
-EmbeddedWorker(app, slots=3, grace_seconds=1).start()
-for function in (hangs, hangs.using(max_attempts=1), needs_a_pool):
+new_engine = recovery.open_engine if sys.argv[2] == "prepared" else sqlalchemy.create_engine
+
+@app.task(session=sqlalchemy.orm.sessionmaker(new_engine(app.get_queue().engine.url)))
+def has_written(session):
+    session.execute(sqlalchemy.text("INSERT INTO receipts VALUES ('r', 'h', 'p', 0)"))
+    running.release()
+    time.sleep(600)
+
+EmbeddedWorker(app, slots=4, grace_seconds=1).start()
+for function in (hangs, hangs.using(max_attempts=1), needs_a_pool, has_written):
     function.send()
     running.acquire()
 """
@@ -107,10 +115,11 @@ def test_4_39_a_worker_warns_if_the_app_is_elsewhere(app, tmp_path, caplog):
 
 
 @pytest.mark.slow
-def test_4_39_an_exit_gives_grace_and_then_releases(app, database_url):
-    subprocess.run([sys.executable, "-c", EXITING, database_url], check=True, timeout=60, cwd=ROOT)
+@pytest.mark.parametrize("engine_kind", ["plain", "prepared"])
+def test_4_39_an_exit_gives_grace_and_then_releases(app, database_url, engine_kind):
+    subprocess.run([sys.executable, "-c", EXITING, database_url, engine_kind], check=True, timeout=60, cwd=ROOT)
     tasks = app.get_queue().tasks(newest=False)
-    assert ([task.state for task in tasks], tasks[0].attempts) == (["pending", "failed", "done"], 0)
+    assert ([task.state for task in tasks], tasks[0].attempts) == (["pending", "failed", "done", "pending"], 0)
 
 
 @pytest.mark.slow

@@ -34,8 +34,8 @@ from recovery.worker.worker import Worker, own_event_loop
 
 INTERRUPT_SECONDS: Final = 0.6
 """How long a stop waits after the grace period, so that interrupted handlers can end."""
-RELEASE_SECONDS: Final = 0.8
-"""How long an exiting process waits for the database to release its tasks."""
+RELEASE_SECONDS: Final = 3.0
+"""How long an exiting process waits for the database to release its tasks. It usually takes a tenth of that."""
 RESTART_BACKOFF: Final = Backoff(1, 2, 30)
 STUCK_SECONDS_MAX: Final = 30.0
 ALL_STUCK: Final = (
