@@ -25,8 +25,8 @@ from recovery.model.labels import subject_of
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern, Overview
 from recovery.model.queue_limits import QueueLimit
-from recovery.model.schedules import Schedule
-from recovery.model.suggestions import suggested
+from recovery.model.schedules import FUNCTION_PREFIX, Schedule
+from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
 from recovery.operations.backlogs import BEHIND_TASKS_MIN, Backlogs
@@ -83,6 +83,7 @@ OWN_REASONS: Final = (
     "of its results wait for",
 )
 """Parts of the reasons that workers of all releases give for pauses that `unpause` does not end."""
+NEEDS_NEW_CODE: Final = "Once a worker has the new code, it runs them within ten minutes"
 RESUMES: Final = "Fix the cause, and they resume by themselves"
 SUCCESS_SECONDS: Final = 600
 OUTAGE_FAILURES: Final = 5
@@ -316,7 +317,14 @@ class _ConcernFinder(Sql):
         example_id = groups[0].task_id if groups else next(iter(rows.task_ids), "")
         command = suggested("show", example_id[:12])
         return Concern(
-            Declined.PAUSED.value, rows.total + behind, sentence, command, queue, rows.task_ids, can_unpause=True
+            Declined.PAUSED.value,
+            rows.total + behind,
+            sentence,
+            command,
+            queue,
+            rows.task_ids,
+            can_unpause=True,
+            function=function,
         )
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
@@ -347,7 +355,8 @@ class _ConcernFinder(Sql):
         is_unknown = is_put_off(self.tables, Declined.UNKNOWN) & self._has_returned
         if rows := self._rows(tasks, is_unknown, tasks.c.claimed_at.desc(), of_last_attempt(self.tables, "reason")):
             command = suggested("show", rows.task_ids[0][:12])
-            yield rows.concern(Declined.UNKNOWN.value, f"{rows.total} put off by workers", command)
+            concern = rows.concern(Declined.UNKNOWN.value, f"{rows.total} put off by workers", command)
+            yield replace(concern, sentence=f"{concern.sentence}. {NEEDS_NEW_CODE}")
             yield from self._orphaned_schedules(is_unknown)
 
     def _orphaned_schedules(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
@@ -528,7 +537,9 @@ class _ConcernFinder(Sql):
             yield Concern(kinds.SCHEDULES_BROKEN, len(broken), sentence, suggested("schedule list"))
         if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
             sentence = f"{_schedules(late)} did not fire on time: schedules need a running worker or service"
-            yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, suggested("serve"))
+            is_declared = late[0].name.startswith(FUNCTION_PREFIX)  # Its tasks need a worker too.
+            work = suggested("work") if is_app_known() else suggested("work", app="MODULE:APP")
+            yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, work if is_declared else suggested("serve"))
         if ahead := ScheduleSql(self.unit).ahead(self.now):
             wait = ago(min(row.next_at for row in ahead) - self.now)
             sentence = f"{_schedules(ahead)} will not fire for {wait}, because the clock was set back"

@@ -39,7 +39,8 @@ def list_of(concern: Concern) -> str | None:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
         state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE) else PENDING
-        return f"/tasks?{urlencode({'queue': concern.queue, 'state': state})}"
+        function = {"function": concern.function} if concern.function else {}
+        return f"/tasks?{urlencode({'queue': concern.queue, 'state': state} | function)}"
     return f"/tasks?state={RETRYING}" if concern.kind == RETRYING else None
 
 
