@@ -252,7 +252,7 @@ def test_9_13_one_line_in_the_log(empty_url, tmp_path, caplog):
         application.upgrade()
     engine.dispose()
     lines = [line for line in caplog.messages if line.startswith("Running") or "recovery" in line]
-    assert [line.split()[0] for line in lines] == ["Running", "Bringing", "Running"]
+    assert [line.split()[0] for line in lines] == ["Running", "Upgrading", "Running"]
 
 
 @pytest.mark.slow

@@ -145,7 +145,8 @@ def test_4_40_a_hook_gets_the_arguments_as_its_function_does_and_passes_the_back
     build.on_abandoned(lambda task: exports.heard.append((task.payload["day"], task.payload["run"])))
     exports.send("earlier")
     exports.queue.cancel(exports.queue.send(build.message(date.min)).task_id)
-    Worker(exports.queue, exports.app).step()
+    exports.send("urgent", priority=8)
+    assert [outcome.function for outcome in run_claimable(exports.queue, exports.app)][1] == "build.on_abandoned"
     assert exports.heard == [(date.min, 1)]
 
 

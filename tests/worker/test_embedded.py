@@ -222,10 +222,12 @@ def test_4_39_a_result_does_not_count_after_on_stop_has_closed_what_it_needs(app
 
 @pytest.mark.slow
 @on_sqlite
-def test_4_39_a_slow_call_in_to_thread_is_not_repeated(app):
+@pytest.mark.parametrize(("calls", "state"), [(1, "done"), (20, "failed")])
+def test_4_39_a_timeout_lets_one_call_in_to_thread_finish(app, calls, state):
     @app.task(timeout_seconds=0.1, max_attempts=1)
     async def mail():
-        await asyncio.to_thread(time.sleep, 1)
+        for _ in range(calls):
+            await asyncio.to_thread(time.sleep, 1)
 
     with EmbeddedWorker(app):
-        assert app.get_queue().wait(mail.send().task_id, 30).state == "done"
+        assert app.get_queue().wait(mail.send().task_id, 30).state == state

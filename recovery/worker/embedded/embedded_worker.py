@@ -76,8 +76,11 @@ class _ThreadWorker(Worker):
         _workers.discard(self)
 
     def stuck_seconds(self) -> float:
-        """Return how long interrupted threads have held all slots of a queue, or 0 if they do not."""
-        stuck = [attempt for attempt in self.execution_state.run.attempts.copy() if attempt.is_stuck]
+        """Return how long threads that have timed out have held all slots of a queue, or 0 if they do not."""
+        attempts = self.execution_state.run.attempts.copy()
+        stuck = [
+            each for each in attempts if each.is_stuck and each.interruption and each.interruption.kind == "failed"
+        ]
         since = math.inf
         for slots in self.slots:
             times = [attempt.interrupted_at for attempt in stuck if attempt.claim.queue in slots.queues]
@@ -244,7 +247,8 @@ class EmbeddedWorker:
         if self._is_stopping or hosts.is_reloader():
             self._request_stop()
         elif worker.stuck_seconds() >= STUCK_SECONDS_MAX:
-            worker.execution_state.abort(Misconfigured(ALL_STUCK))
+            if all(attempt.interruption for attempt in worker.execution_state.run.attempts.copy()):
+                worker.execution_state.abort(Misconfigured(ALL_STUCK))
         elif time.monotonic() > self._check_signal_at and hosts.dies_at_sigterm():
             warn_once(NO_GRACE)
         return worker.has_stopped()

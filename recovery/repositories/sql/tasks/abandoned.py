@@ -28,10 +28,15 @@ from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.storage.clock import NOW
+from recovery.storage.log import warn_once
 from recovery.storage.schema import UNUSUAL_END, in_state, last_event_at
 
-PRIORITY: Final = 9
+PRIORITY_MAX: Final = 9
 DEPTH_MAX: Final = 3
+LOOPING: Final = (
+    "{function} was skipped, because three runs of the App's on_abandoned hook have led to that task, as in a loop. If "
+    "that is intended, register the hook on the task function instead."
+)
 hook_depth: Final[ContextVar[str]] = ContextVar("recovery_hook_depth")
 """Carried by what an App's hook sends. Without a limit, an alert that fails would cause another alert, forever."""
 
@@ -125,13 +130,17 @@ class AbandonedSql(Sql):
 
     def _message(self, hook: HookSubscription, row: StoredTaskRow) -> NewMessage | None:
         function = hook.hook_functions.get(None) or hook.hook_functions.get(function_of(decoded(row.payload)))
-        if function is None or (hook.is_of_app and depth_in(decoded_values(row.carried)) == DEPTH_MAX):
+        if function is None:
+            return None
+        if hook.is_of_app and depth_in(decoded_values(row.carried)) == DEPTH_MAX:
+            warn_once(LOOPING.format(function=function))
             return None
         payload = {FUNCTION_KEY: function, "task_id": row.task_id}
         message = message_from(row.sender, hook.hook_queue, payload, self.settings, message_id="hook", reply_to=None)
         message_id = hook_message_id(row.task_id, function)
         inherited = {name: getattr(row, name) for name in ("carried", "traceparent")}
+        inherited["priority"] = min(row.priority + 1, PRIORITY_MAX)  # It passes the backlog that it came from.
         inherited["title"] = row.title or f"Hook for task {row.task_id[:12]}"
         task_id = canonical.task_id(row.sender, message_id)
         message = replace(message, message_id=message_id, task_id=task_id, **inherited)
-        return replace(message, priority=PRIORITY, max_attempts=hook.max_attempts, has_default_attempts=False)
+        return replace(message, max_attempts=hook.max_attempts, has_default_attempts=False)
