@@ -32,6 +32,7 @@ def test_what_is_imported_is_installed_and_nothing_else():
     installed = packages_distributions()
     imported = set(re.findall(r"^ *(?:from|import) (\w+)", code, re.MULTILINE)) & installed.keys() - {"recovery"}
     imported.discard("pytest")  # Only pytest itself loads the fixtures.
+    imported.discard("flask")  # Only a Flask application asks for a blueprint.
     imported.discard("typing_extensions")  # It comes with pydantic, and is used only for that.
     imported.discard("pydantic_core")  # So does this.
     imported.discard("markupsafe")  # It comes with Jinja2, whose API it is part of.

@@ -7,6 +7,7 @@ import atexit
 import concurrent.futures.thread
 import contextvars
 import math
+import multiprocessing
 import sys
 import threading
 import time
@@ -291,21 +292,31 @@ def _warn_of_unreleased() -> None:
             logger.warning("Task %s could not be released, so it waits for its lease.", attempt.claim.task_id[:12])
 
 
+def _release_at_exit() -> None:
+    until = time.monotonic() + RELEASE_SECONDS
+    while not _release_tasks() and time.monotonic() < until:
+        time.sleep(STEP_SECONDS / 5)
+    _warn_of_unreleased()
+
+
 def _exit() -> None:
     workers = _workers.copy()
     for embedded in _started.copy():
         embedded._request_stop()
     for embedded in _started.copy():
         embedded.stop()
-    until = time.monotonic() + RELEASE_SECONDS
-    while not _release_tasks() and time.monotonic() < until:
-        time.sleep(STEP_SECONDS / 5)
-    _warn_of_unreleased()
     if any(worker.execution_state.is_past_grace() for worker in workers):
         # The pools of interrupted tasks have daemon threads, like the slots, but Python would wait for them anyway.
         joined = getattr(concurrent.futures.thread, "_threads_queues", {})
         for thread in [thread for thread in threading.enumerate() if thread.daemon]:
             joined.pop(thread, None)
+    others = [thread for thread in threading.enumerate() if not thread.daemon and thread is not threading.main_thread()]
+    if _workers and (
+        others or multiprocessing.active_children()
+    ):  # Python waits for these, and tasks run on meanwhile.
+        atexit.register(_release_at_exit)
+    else:
+        _release_at_exit()
 
 
 @cache
