@@ -215,7 +215,6 @@ def test_9_21_an_async_session_is_pointed_to_run_sync(plain_engine):
         TaskRepository(AsyncSession(create_async_engine(plain_engine.url)))
 
 
-@only_postgresql
 def test_9_4_an_error_in_python_undoes_only_its_call(queue, plain_engine):
     engine = sa.create_engine(plain_engine.url, client_encoding="latin1", poolclass=sa.NullPool)
     with engine.begin() as connection:

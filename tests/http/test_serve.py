@@ -82,6 +82,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("get", "/v1/tasks/{task}"): (None, hidden),
         ("get", "/v1/explanations/{task}"): (None, hidden),
         ("post", "/v1/tasks/{task}/cancel"): ({"why": "mine"}, hidden),
+        ("post", "/v1/tasks/{task}/run-now"): ({}, hidden),
         ("post", "/v1/tasks/{task}/retry"): ({}, hidden),
         ("post", "/v1/tasks/{task}/resolve"): ({"result": 1}, hidden),
         ("get", "/v1/retry-warnings/{task}"): (None, hidden),

@@ -69,12 +69,13 @@ def test_6_9_no_page_shows_or_changes_what_is_not_theirs(api, firm, unchanged):
         ],
         "/all/{action}": [(f"/all/{action}", wanted) for action in ("retry", "cancel") for wanted in filters],
         "/send": [("/send", {"to": "code", "text": "Do it."})],
+        "/schedules": [("/schedules", {"name": "secret"})],
         "/queues": [("/queues", {"queue": "request", "do": "pause"})],
     }
     assert {route.path for route in api.pages.routes()} == {*calls, "/login", "/login/{code}", "/logout", "/static"}
     other, reader = (Visitor(api, name, sends_to=["request"], answers=True) for name in ("other", "reader"))
     operator, form = Visitor(api, "boss", sends_to=["code"], operates=True, answers=True), other.hidden["form"]
-    assert "secret 0 2 * * * UTC code" in operator.get("/").text
+    assert "secret 0 2 * * * UTC" in operator.get("/").text
     with unchanged():
         for path, fields in (call for route in calls.values() for call in route):
             place = f"{path}?{urlencode(fields)}"
@@ -108,7 +109,7 @@ def test_a_form_sent_twice_gives_one_task(api, queue):
 @pytest.mark.parametrize(("path", "deadline"), [("/all/retry?state=expired&", 1), ("/all/cancel?", None)])
 def test_all_of_a_filter_but_none_that_came_later(api, firm, clock, monkeypatch, path, deadline):
     monkeypatch.setattr(bulk, "RETRY_BATCH", 2)
-    acks = firm.send_all([Message(name, {}, deadline=deadline) for name in ("code", "code", "code", "other")])
+    acks = firm.send_all([Message(name, {}, deadline=deadline, key="k") for name in ("code", "code", "code", "other")])
     visitor = Visitor(api, "root", operates=True).get(f"{path}queue=code")
     assert "3 tasks?" in visitor.text
     form = visitor.hidden

@@ -21,8 +21,10 @@ from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_sqlite
 from tests.upgrade.samples import run_script
 
-SECTION = (ROOT / "docs/internals/architecture.md").read_text().partition("## Private parts")[2].partition("\n## ")[0]
-OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated"}
+SECTION = (
+    (ROOT / "docs/internals/architecture.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
+)
+OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_tables"}
 
 
 def private_names(file):

@@ -149,7 +149,10 @@ def test_9_13_alembic_checks_and_drafts_revisions(checkout, tmp_path, engine, em
     assert "burst_at" in checkout(*where, "check").stdout
     assert checkout(*where, "revision", "--autogenerate", "-m", "again").returncode == 0
     draft = (tmp_path / f"migrations/versions/{int(VERSION) + 1:04}_again.py").read_text()
-    assert re.findall(r"op\.(?!get_context)(\w+)\('(\w+)'", draft) == [("add_column", "our_tasks")]
+    assert re.findall(r"op\.(?!get_context)(\w+)\('(\w+)'", draft) == [
+        ("add_column", "our_tasks"),
+        ("drop_column", "our_tasks"),
+    ]
 
 
 @pytest.mark.slow

@@ -268,9 +268,11 @@ def test_4_40_kills_cancels_and_expiries_end_each_row_once(command, database_url
     assert command.run(*work, "--drain").code == 0
     export = App().task(lambda row: row, name="export", max_attempts=1)
     chance = random.Random(1)
-    with Queue.open(database_url, principal="shop") as queue:
+    with Queue.open(database_url, principal="shop", lease_seconds=2) as queue:
         acks = queue.send_all([export.message(row) for row in rows[:80]])
         queue.send_all([export.using(expires_in=1).message(row) for row in rows[80:]])
+        acks.pop(0)
+        queue.claim("lost")  # A kill may hit only hooks, so make sure that a last attempt is lost.
         for _ in range(3):
             done = queue.count_tasks(state="done")
             worker = command.start(*work)

@@ -59,7 +59,7 @@ def test_filters(command):
     assert command.run("list", "--queue", "code", "--message", "a-", "--since", "1h").out.count("a-") == 1
     assert command.run("list", "--until", "1h").err == "No tasks match.\n"
     assert command.run("cancel", "--queue", "code", "--dry-run").err == "2 tasks are open.\n"
-    assert command.run("cancel", "--queue", "code").out == "cancelled  'b'\ncancelled  'a-2'\n"
+    assert command.run("cancel", "--queue", "code").out == "cancelled  'a-2'\ncancelled  'b'\n"
     for wrong in (["list", "--since", "soon"], ["retry", "a-1", "--state", "failed"]):
         ran = command.run(*wrong)
         assert (ran.code, ran.out) == (2, "")
