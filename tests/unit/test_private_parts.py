@@ -24,7 +24,7 @@ from tests.upgrade.samples import run_script
 SECTION = (
     (ROOT / "docs/internals/architecture.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
 )
-OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_tables"}
+OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_recovery_tables"}
 
 
 def private_names(file):
