@@ -74,7 +74,7 @@ def test_6_12_the_command(command):
         first = finish(queue).task_id
         assert command.run("send", "--as", "other", *more).code == 1
         assert "--to" in command.run("send", "--as", "me", "--to", "review", *more).err
-        assert "a text" in command.run("send", "--as", "me", "--continue", "fix", stdin="{}").err
+        assert "takes text" in command.run("send", "--as", "me", "--continue", "fix", stdin="{}").err
         assert command.run("send", "--as", "me", *more).out.startswith("stored")
         task = queue.explain("more").task
     assert (task.queue, task.parent, task.payload) == ("code", first, {"prompt": "Also the footer."})
