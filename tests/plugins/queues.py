@@ -15,6 +15,7 @@ import sqlalchemy as sa
 from recovery import (
     AsyncQueue,
     AuthContext,
+    Busy,
     Envelope,
     InboxRepository,
     ManualClock,
@@ -76,8 +77,13 @@ def through_repositories(queue: Queue, engine: sa.Engine) -> None:
     def call(kind: type, name: str, /, *args: Any, **kwargs: Any) -> Any:
         if os.getpid() != process_id:  # An application has to do this for an engine that is not prepared.
             engine.dispose(close=False)
-        with engine.begin() as connection:
-            return getattr(kind(connection, queue.settings), name)(*args, **kwargs)
+        while True:
+            try:
+                with engine.begin() as connection:
+                    return getattr(kind(connection, queue.settings), name)(*args, **kwargs)
+            except Busy as error:
+                if "deadlock" not in str(error):  # After a deadlock, the application repeats its transaction.
+                    raise
 
     for kind in (InboxRepository, TaskRepository, OutboxRepository):
         for name in vars(kind):
