@@ -107,9 +107,10 @@ class HookTasks:
             options: dict[str, Any] = {**hook.options, "queue": to.queues[0], "claim": True}
             for name in functions.values():
                 function = hook_app.task(_task_function(self._app, hook, parser), name=name, **options)
-            self._hooks[
-                HookSubscription(owner + suffix, queue, to.queues[0], functions, function.max_attempts, owner == APP)
-            ] = hook
+            subscription = HookSubscription(
+                owner + suffix, queue, to.queues[0], functions, function.max_attempts, is_of_app=owner == APP
+            )
+            self._hooks[subscription] = hook
 
     def send_some(self) -> float:
         """Send the next batch of hook tasks, and return the seconds until this should be called again."""

@@ -211,12 +211,12 @@ class Trial:
 
     def processes(self) -> list[int]:
         """The processes of this trial's runs that live."""
-        found = []
+        process_ids = []
         for entry in Path("/proc").iterdir():
             with suppress(OSError):
                 if entry.name.isdigit() and f"RECOVERY_RUN={self.folder}".encode() in (entry / "environ").read_bytes():
-                    found.append(int(entry.name))
-        return found
+                    process_ids.append(int(entry.name))
+        return process_ids
 
     def answers(self) -> str:
         """Whether it works on a task, and gives the answer."""

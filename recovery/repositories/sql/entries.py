@@ -184,7 +184,7 @@ class JournalEntrySql(Sql):
         self.insert(self.tables.journal, entries)
 
     def add_successors(self, successors: Mapping[int, str], now: float) -> None:
-        """Link tasks that `if_open` has dropped, given by number, to the ids of the tasks that do their work."""
+        """Record which task replaces each one that `if_open` dropped. `successors` maps task numbers to task ids."""
         entry = {"subject": SUPERSEDED, "fence": 0, "attempt": 0, "owner": "", "claimed_at": now, "ended_at": now}
         entries = [entry | {"number": number, "reason": task_id} for number, task_id in successors.items()]
         self.insert(self.tables.journal, entries)

@@ -57,9 +57,9 @@ def check_after_password(url: sa.URL) -> None:
     with suppress(ImportError):  # Without psycopg, the queue never connects.
         from psycopg.pq import Conninfo
 
-        known = {option.keyword.decode() for option in Conninfo.get_defaults()}
+        libpq_options = {option.keyword.decode() for option in Conninfo.get_defaults()}
         names = list(url.query)
-        if set(names[names.index("password") :]) - {*known, *IGNORED, *SCHEMA_OPTIONS, "ssl", "plugin"}:
+        if set(names[names.index("password") :]) - {*libpq_options, *IGNORED, *SCHEMA_OPTIONS, "ssl", "plugin"}:
             raise Misconfigured(UNNAMED_OPTION)
 
 
