@@ -135,7 +135,8 @@ class CommandGroups(TyperGroup):
     """The top-level command group. It loads subcommands lazily, and lists them under headings in the help."""
 
     def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings | {"commands": LazyCommands()})
+        settings["commands"] = LazyCommands()
+        super().__init__(**settings)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[:1] == ["tasks"]:  # The Python API's name for `list`. Fuzzy matching would suggest `ask`.

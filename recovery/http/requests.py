@@ -127,13 +127,15 @@ def envelope_of(item: Any, access: Access) -> Envelope:
     rest.setdefault("message_id", generated_id())
     if rest.pop("has_generated_id", False) is True and isinstance(rest["message_id"], str):
         rest["message_id"] = GeneratedId(rest["message_id"])
-    return Envelope(**{"payload": None, **rest}, sender=access.name, queue=item["to"])
+    rest.setdefault("payload", None)
+    return Envelope(**rest, sender=access.name, queue=item["to"])
 
 
 def message_of(item: Any, access: Access) -> Message:
     """Parse a JSON message with which a running task starts another task."""
     rest = checked_target(item, access, FOLLOWING_FIELDS)
-    return Message(item["to"], **{"payload": None, **rest})
+    rest.setdefault("payload", None)
+    return Message(item["to"], **rest)
 
 
 def claim_of(body: Any, access: Access, field: str = "claim") -> Claim:

@@ -76,8 +76,8 @@ def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict
     # A blocked task without a key is waiting for an event.
     if any(states.BLOCKED in by_state for by_state in counts.values()):
         waits = sa.select(tasks.c.queue, sa.func.count()).where(in_state(tasks, states.BLOCKED), tasks.c.key.is_(None))
-        for row in connection.execute(waits.group_by(tasks.c.queue)):
-            counts.setdefault(row.queue, {})["event_waits"] = row[1]
+        for queue, count in connection.execute(waits.group_by(tasks.c.queue)):
+            counts.setdefault(queue, {})["event_waits"] = count
     return counts
 
 

@@ -32,7 +32,9 @@ def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch)
 
         def open_with_clock(url_or_default: Any = None, /, **settings: Any) -> Queue:
             target = settings.pop("url", url_or_default)
-            return open_queue(target, **({"clock": recovery_clock} if target in (None, url) else {}) | settings)
+            if target in (None, url):
+                settings.setdefault("clock", recovery_clock)
+            return open_queue(target, **settings)
 
         monkeypatch.setenv("RECOVERY_URL", url)
         monkeypatch.setattr(Queue, "open", staticmethod(open_with_clock))

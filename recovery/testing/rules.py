@@ -145,7 +145,7 @@ def nothing_after_the_lease(run: Evidence) -> Findings:
     maybe_renewed = {claim_key(call) for call in run.named("renew", events=(UNKNOWN,))}
     for task_id, task in run.task_by_id.items():
         key = ClaimKey(TASK, task_id, task["fence"])
-        limit = task["deadline"]
+        limit: float = task["deadline"]
         if key not in maybe_renewed:
             limit = min(limit, run.lease_ends.get(key, limit))
         if task["state"] == "done" and task["ended_at"] > limit + CLOCK_SECONDS:

@@ -51,6 +51,7 @@ def without_none(**settings: Any) -> dict[str, Any]:
 
 def check_settings(settings: Mapping[str, Any], mistakes: Mistakes) -> None:
     """Validate queue settings that came from options, and add an error to `mistakes` for each invalid one."""
-    for name, value in {"schema": None, **settings}.items():  # An invalid RECOVERY_SCHEMA would fail every check.
+    given: dict[str, Any] = {"schema": None, **settings}  # An invalid RECOVERY_SCHEMA would fail every check.
+    for name, value in given.items():
         with mistakes.about(name):
             Settings(**{name: value})

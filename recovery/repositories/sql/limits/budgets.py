@@ -137,7 +137,7 @@ def _increase_cost(costs: sa.Table) -> sa.Update:
 
 
 @cache
-def _sums(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
+def _sums(tables: Tables, *, is_one: bool) -> sa.Select[*tuple[Any, ...]]:
     costs = tables.costs
     inbox = tables.inbox
     task_id = sa.select(inbox.c.task_id).where(inbox.c.number == costs.c.number).scalar_subquery()

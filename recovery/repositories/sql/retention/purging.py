@@ -217,7 +217,7 @@ class RetentionSql(Sql):
 
 
 @cache
-def _tasks_after(tables: Tables) -> sa.Select[Any]:
+def _tasks_after(tables: Tables) -> sa.Select[*tuple[Any, ...]]:
     """Build the query for the next page of tasks after a given task number, oldest first."""
     tasks = tables.tasks
     inbox = tables.inbox
