@@ -14,7 +14,11 @@ VISITOR: Final = "recovery.visitor"
 
 @dataclass(frozen=True)
 class Visitor:
-    """A user's name, the secret behind their CSRF token, whether they may change anything, and their way back."""
+    """A signed-in user of the web page.
+
+    `form_secret` is the secret behind their CSRF token. `may_act` says whether they may change anything, and `home_url`
+    is the page's link back to the application.
+    """
 
     name: str
     form_secret: str = field(repr=False)

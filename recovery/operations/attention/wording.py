@@ -296,7 +296,7 @@ def schedules_ahead(rows: Sequence[ScheduleTimeRow], now: float) -> Concern:
 
 
 def skipped_runs(kind: str, schedules: Sequence[Schedule]) -> Concern:
-    """Describe the schedules that skip their runs because of an open question, or another open task."""
+    """Report schedules that are stuck, because their previous task is waiting for an answer or is still open."""
     until = "a question is answered" if kind == kinds.SCHEDULES_ASKING else "an earlier task has ended"
     task_ids = tuple(str(schedule.question or schedule.last_task_id) for schedule in schedules[:EXAMPLES_MAX])
     return _with_error(

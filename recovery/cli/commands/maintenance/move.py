@@ -17,7 +17,8 @@ from recovery.cli.options import AsJson, Database, checked_schema
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import print_error, wrapped
 from recovery.model.suggestions import suggested
-from recovery.operations.move import QueueTables, departure_of, target_settings
+from recovery.operations.move import departure_of, target_settings
+from recovery.storage.moves.queue_tables import QueueTables
 from recovery.storage.settings import Settings, is_service
 
 ToSchema = Annotated[
