@@ -21,7 +21,7 @@ def handler(payload):
 """
 
 
-@pytest.fixture(params=["97339b4", "9c4868f", "f020d79", "168c4cd"])
+@pytest.fixture(params=["97339b4", "9c4868f", "f020d79", "168c4cd", "2fe399a"])
 def commands(request, tmp_path, empty_url):
     """The commands of both releases. Python prefers the package in the folder where it runs."""
     old, new = (Command(tmp_path / name, empty_url) for name in ("old", "new"))

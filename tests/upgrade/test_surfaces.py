@@ -16,6 +16,7 @@ from typer.main import get_command
 import recovery
 from recovery import handlers, testing, worker
 from recovery.cli.app import app
+from recovery.http.dashboard import Dashboard
 from recovery.http.openapi import document
 
 SURFACES = Path(__file__).parent / "surfaces"
@@ -71,6 +72,7 @@ def surface():
     for module in (recovery, handlers, worker, testing):
         for name in module.__all__:
             yield from object_lines(f"{module.__name__}.{name}", getattr(module, name))
+    yield from object_lines("recovery.http.dashboard.Dashboard", Dashboard)
     yield from command_lines("$ recovery", get_command(app))
     for path, operations in document()["paths"].items():
         for method, operation in operations.items():
