@@ -1,6 +1,6 @@
 """Each private or undocumented part of SQLAlchemy and psycopg that is used still works as we expect.
 
-`docs/internals/architecture.md` lists them. Most have a fallback, so that other tests would not notice a change.
+`CONTRIBUTING.md` lists them. Most have a fallback, so that other tests would not notice a change.
 """
 
 import ast
@@ -21,9 +21,7 @@ from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_sqlite
 from tests.upgrade.samples import run_script
 
-SECTION = (
-    (ROOT / "docs/internals/architecture.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
-)
+SECTION = (ROOT / "CONTRIBUTING.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
 OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_recovery_tables"}
 
 

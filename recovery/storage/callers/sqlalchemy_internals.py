@@ -1,6 +1,6 @@
 """Wrappers around private SQLAlchemy APIs, with fallbacks in case those APIs change.
 
-`docs/internals/architecture.md` lists every private API that the library uses.
+`CONTRIBUTING.md` lists every private API that the library uses.
 """
 
 from __future__ import annotations
