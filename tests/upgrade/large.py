@@ -1,4 +1,8 @@
-"""Measure the time and the peak memory of `recovery migrate` on a large database of release 905cba8."""
+"""Measure `recovery migrate` on a large database.
+
+The upgrade from release 905cba8 copies every task, so its time and peak memory are measured. For later releases, whose
+programs keep running, the measurement is how long a writer has to wait.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +11,18 @@ import os
 import sys
 import tempfile
 import time
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 
-from recovery import Queue
+import sqlalchemy as sa
+
+from recovery import Queue, migrate, open_engine
+from recovery.storage.migrate import downgrade
 from tests.plugins.pg_server import start_server
 from tests.upgrade import samples
+
+RELEASES = {"0.5.0": "0024", "0.4.0": "0023", "0.3.0": "0022", "0.2.0": "0016"}
+WRITE = sa.text("UPDATE tasks SET fence = fence WHERE number = 1")
 
 
 def measure(url, count):
@@ -33,7 +43,27 @@ def measure(url, count):
         assert queue.counts().received == before + count
     mebibytes = usage.ru_maxrss / (2**20 if sys.platform == "darwin" else 2**10)
     sys.stdout.write(f"{url.partition(':')[0]}: {count:,} tasks in {seconds:.1f} s, with {mebibytes:.0f} MiB\n")
-    sys.stdout.flush()
+    for release, revision in RELEASES.items():
+        downgrade(url, revision, discard=True)
+        sys.stdout.write(f"  from {release}, a writer waits {longest_wait_during_upgrade(url):.1f} s\n")
+        sys.stdout.flush()
+
+
+def longest_wait_during_upgrade(url):
+    """Keep writing to `tasks` while the tables are upgraded, and return the seconds that the slowest write took."""
+    engine = open_engine(url, busy_seconds=600)
+    longest = 0.0
+    with ThreadPoolExecutor(1) as pool:
+        upgrade = pool.submit(migrate, url)
+        while not upgrade.done():
+            began_at = time.monotonic()
+            with engine.begin() as connection:
+                connection.execute(WRITE)
+            longest = max(longest, time.monotonic() - began_at)
+            time.sleep(0.01)
+        upgrade.result()
+    engine.dispose()
+    return longest
 
 
 def main():

@@ -24,6 +24,12 @@ from recovery.handlers import should_stop
 app = recovery.App()
 app.task(os.getpid, name="process")
 
+def hold_the_gil(milliseconds):
+    if os.name == "nt":
+        ctypes.PyDLL("kernel32").Sleep(milliseconds)
+    else:
+        ctypes.PyDLL(None).usleep(milliseconds * 1000)
+
 @app.task
 def stubborn():
     Path("started").touch()
@@ -31,7 +37,7 @@ def stubborn():
         time.sleep(0.02)
     recovery.progress("cleaning up")
     for _ in range(4):  # This is longer than a handler may take after a timeout.
-        ctypes.PyDLL(None).usleep(800_000)  # Like a parser, this call holds the GIL.
+        hold_the_gil(800)
         time.sleep(0.3)  # The worker's own threads run here.
     Path("ignored").touch()
     time.sleep(600)  # Until its process is replaced.
