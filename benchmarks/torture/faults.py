@@ -27,6 +27,7 @@ from ..harness.databases import Tables
 
 PER_SECOND = {"kill": 1.0, "stop": 1.0, "status": 0.1, "terminate": 0.2, "crash": 0.05, "full": 0.2}
 FULL_SECONDS = 1.0
+STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
 CLONE_NEWNS = 0x20000
 
 
@@ -80,13 +81,21 @@ def fork(work: Callable[[], object]) -> ForkProcess:
     def run() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         os.setpgid(0, 0)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         work()
 
     process = ForkProcess(target=run)
-    process.start()
-    assert process.pid
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.setpgid(process.pid, 0)  # Here too, in case a signal is sent before the child runs.
+    # Python ignores an exception in the callbacks of a fork, so a stop signal has to wait until they have run.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    try:
+        process.start()
+        assert process.pid
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.setpgid(process.pid, 0)  # Here too, in case a signal is sent before the child runs.
+        if signal.sigpending() & STOP_SIGNALS:
+            process.kill()  # The caller will never get this process.
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return process
 
 

@@ -98,3 +98,19 @@ def test_unusable_options_are_refused(options, sentence):
     ran = torture(*options)
     assert ran.returncode == 2, ran.stderr
     assert sentence in " ".join(ran.stderr.split()), ran.stderr
+
+
+STOPPED_DURING_A_FORK = """
+import os, signal, sys, time
+from benchmarks.torture.faults import fork
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+os.register_at_fork(after_in_parent=lambda: signal.raise_signal(signal.SIGTERM))
+fork(lambda: time.sleep(600))
+"""
+
+
+def test_a_stop_during_a_fork_ends_the_run_and_the_new_process():
+    command = [sys.executable, "-c", STOPPED_DURING_A_FORK]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (ran.returncode, ran.stderr) == (143, "")
