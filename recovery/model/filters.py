@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self
 
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, one_of, parse_time
-from recovery.model.states import OPEN, RETRYING, TASK_STATES
+from recovery.model.states import OPEN, OUTCOME_UNKNOWN, RETRYING, TASK_STATES
 
 PAGE_MAX: Final = 1_000
 COUNTED_MAX: Final = 10_000
@@ -63,7 +63,7 @@ class TaskFilter:
         TITLE, "Cause", "--cause CAUSE", "Only tasks whose error has this cause, such as 'KeyError at shop.py:12'."
     )
     state: str | None = criterion(
-        one_of((*TASK_STATES, OPEN, RETRYING)), "State", "--state STATE", "Only tasks in this state."
+        one_of((*TASK_STATES, OPEN, RETRYING, OUTCOME_UNKNOWN)), "State", "--state STATE", "Only tasks in this state."
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks from this sender.")
     key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")

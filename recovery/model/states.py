@@ -32,6 +32,8 @@ TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)
 """The final states that count as failures. `cancelled` is not one, because it is deliberate."""
 RETRYING: Final = "retrying"
 """A pseudo-state for filtering task lists. It matches tasks that are pending after a failed attempt."""
+OUTCOME_UNKNOWN: Final = "outcome_unknown"
+"""A pseudo-state for filtering task lists. It matches unsettled calls that may have taken effect (clause 11.36)."""
 OPEN: Final = "open"
 """A pseudo-state for filtering task lists. It matches any state in `TASK_OPEN`."""
 TASK_STATES: Final = TASK_OPEN + TASK_ENDED

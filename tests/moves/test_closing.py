@@ -95,6 +95,9 @@ def test_9_27_every_write_fails_and_reading_works(source, database_url, target_u
         assert "This queue was closed" in caplog.text
         assert queue.explain(task.task_id).task == task
         (finding,) = queue.doctor()
+        assert [(concern.kind, concern.command) for concern in queue.overview().attention] == [
+            ("moved", "recovery doctor")
+        ]
     assert (finding.severity, sa.make_url(target_url).database in finding.sentence) == ("error", True)
     assert rows_of(database_url) == rows_of(target_url)
 

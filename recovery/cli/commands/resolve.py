@@ -37,10 +37,10 @@ from recovery.cli.options import (
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import NO_RESULT
-from recovery.model.states import CANCELLED, TASK_BAD_ENDS
+from recovery.model.states import CANCELLED, OUTCOME_UNKNOWN, TASK_BAD_ENDS
 from recovery.model.suggestions import suggested
 from recovery.queue.resolve_warnings import warnings_of_result
-from recovery.queue.selection import to_retry
+from recovery.queue.selection import matching_tasks, to_retry
 
 Result = Annotated[
     str | None, typer.Option("--result", metavar="JSON", help="The result to record, such as '\"paid\"'.")
@@ -67,9 +67,14 @@ def resolve(
     TASK is a task id, its first 8 or more characters, or a message id. To close all matching tasks instead, use --state
     and the other filters: recovery resolve --state failed --until 1d
     """
-    if (task_id is None) == (wanted.state is None) or wanted.state not in (None, *TASK_BAD_ENDS, CANCELLED):
+    if (task_id is None) == (wanted.state is None) or wanted.state not in (
+        None,
+        *TASK_BAD_ENDS,
+        CANCELLED,
+        OUTCOME_UNKNOWN,
+    ):
         raise typer.BadParameter(
-            "Specify one task, or select tasks with --state failed, expired, hop_limit or cancelled."
+            "Specify one task, or select tasks with --state failed, expired, hop_limit, cancelled or outcome_unknown."
         )
     if task_id is None and result is not None:
         raise typer.BadParameter(
@@ -89,6 +94,9 @@ def resolve(
             names = single_task_label(explanation.task, dry_run=dry_run)
             if warnings:
                 ask_to_continue(yes=yes)
+        elif wanted.state == OUTCOME_UNKNOWN:
+            names = labels_of(matching_tasks(queue, wanted))
+            confirm(f"{count_phrase(len(names), 'call')} left with an unknown outcome.", yes=yes, dry_run=dry_run)
         else:
             names = labels_of(to_retry(queue, wanted))
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}, and not resolved.", yes=yes, dry_run=dry_run)

@@ -16,7 +16,7 @@ from recovery.model.encoding.display import escape_multiline
 from recovery.model.messages import Task
 from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, WILL_EXPIRE, Concern, FailureGroup
 from recovery.model.secrets import masked
-from recovery.model.states import OPEN, PENDING, RETRYING, TASK_BAD_ENDS
+from recovery.model.states import OPEN, OUTCOME_UNKNOWN, PENDING, RETRYING, TASK_BAD_ENDS
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
@@ -45,7 +45,7 @@ def list_of(concern: Concern) -> str | None:
         state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE) else PENDING
         function = {"function": concern.function} if concern.function else {}
         return f"/tasks?{urlencode({'queue': concern.queue, 'state': state} | function)}"
-    return f"/tasks?state={RETRYING}" if concern.kind == RETRYING else None
+    return f"/tasks?state={concern.kind}" if concern.kind in (RETRYING, OUTCOME_UNKNOWN) else None
 
 
 def filter_of(group: FailureGroup, state: str) -> str:

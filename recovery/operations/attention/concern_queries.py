@@ -25,7 +25,7 @@ from recovery.repositories.sql.entries import RESOLVE, RETRY, TASK, EntryKind, l
 from recovery.repositories.sql.messages.keys import blocked_tasks
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retries.put_off import is_put_off, of_last_attempt
-from recovery.repositories.sql.retries.unknown_outcomes import has_unknown_outcome, is_recent_failure
+from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.schedules.declarations import DeclarationSql, is_live
 from recovery.repositories.sql.tasks.lists import function_name, has_state
 from recovery.repositories.sql.unit import Unit
@@ -159,13 +159,7 @@ class ConcernSql(Sql):
     def unknown_outcomes(self) -> Affected | None:
         """Return the calls that were interrupted in their only attempt within the last week, and are not settled."""
         tasks = self.tables.tasks
-        inbox = self.tables.inbox
-        journal = self.tables.journal
-        root = sa.select(inbox.c.root).where(inbox.c.number == tasks.c.number).correlate(tasks).scalar_subquery()
-        closings = sa.select(journal.c.number).where(journal.c.number == root, journal.c.subject == RESOLVE)
-        is_open = ~self._is_settled(tasks.c.number) & closings.limit(1).scalar_subquery().is_(None)
-        is_wanted = sa.case((has_unknown_outcome(self.tables), is_open), else_=sa.false())
-        return self._rows(tasks, is_recent_failure(self.tables) & is_wanted, unindexed_number(tasks.c.ended_at).desc())
+        return self._rows(tasks, awaits_settling(self.tables), unindexed_number(tasks.c.ended_at).desc())
 
     def recent_failures(self, state: str) -> Affected | None:
         """Return the tasks that ended in this state in the last day, and that nobody has dealt with."""

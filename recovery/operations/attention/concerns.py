@@ -26,6 +26,7 @@ from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
+from recovery.storage.moves import marks
 from recovery.storage.settings import Settings
 
 STALLED_MINUTES: Final = 5
@@ -72,6 +73,8 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     facts = ConcernSql(unit)
     workload = facts.workload
     queues = queues_of(workload.open, with_ended=False)
+    if (departure := marks.read(connection, settings.tables).departure) is not None:
+        return Overview(facts.now, (wording.moved(departure),), tuple(queues))
     workers = [worker for worker in WorkerSql(unit).seen(workload.open.may_be_running) if worker.is_alive]
     to_deliver, reply_concerns = _replies(facts)
     backlogs = Backlogs(workload)

@@ -25,6 +25,7 @@ from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleTimeRow
+from recovery.storage.moves.marks import Departure
 
 BAD_ENDS: Final = {
     states.FAILED: "failed",
@@ -212,7 +213,14 @@ def unknown_outcomes(calls: Affected) -> Concern:
     """Describe the calls that may have taken effect, although they did not succeed."""
     what = "1 call with max_attempts=1 was" if calls.total == 1 else f"{calls.total} calls with max_attempts=1 were"
     sentence = f"{what} interrupted, and may have taken effect. Check that before you retry, or use `recovery resolve`"
-    return _with_error(kinds.OUTCOME_UNKNOWN, calls._replace(error=""), sentence)
+    command = suggested("list", state=states.OUTCOME_UNKNOWN) if calls.total > 1 else None
+    return _with_error(kinds.OUTCOME_UNKNOWN, calls._replace(error=""), sentence, command)
+
+
+def moved(departure: Departure) -> Concern:
+    """Describe a queue that a move has closed."""
+    sentence = f"`recovery move` closed this queue on {departure.time} UTC. Its tasks here are an old copy"
+    return Concern(kinds.MOVED, 1, sentence, suggested("doctor"))
 
 
 def failures(state: str, tasks: Affected, behind: int = 0) -> Concern:

@@ -1,5 +1,6 @@
 """A call that must not run twice, and may have taken effect, is never silent (clause 11.36)."""
 
+import time
 from contextlib import suppress
 
 import pytest
@@ -45,9 +46,12 @@ def shop(open_queue):
 
 
 def unknown(queue):
-    return [
-        task_id for each in queue.overview().attention if each.kind == "outcome_unknown" for task_id in each.task_ids
-    ]
+    """Return the calls that need attention, which must be those that the filter finds."""
+    concerns = [each for each in queue.overview().attention if each.kind == "outcome_unknown"]
+    task_ids = [task_id for each in concerns for task_id in each.task_ids]
+    assert {task.task_id for task in queue.tasks(state="outcome_unknown")} == set(task_ids)
+    assert queue.count_tasks(state="outcome_unknown") == len(task_ids)
+    return task_ids
 
 
 def call_of(queue, handler=carries_on, **payload):
@@ -132,3 +136,21 @@ def test_11_36_a_crash_of_the_process_and_a_timeout_through_the_service_count(sh
     _, timed_out = call_of(shop)
     raising(TimeoutError)(remote, None)
     assert unknown(shop) == [timed_out, crashed]
+
+
+def test_11_36_many_calls_are_listed_and_closed_together(shop, clock, command):
+    def fails(_, task):
+        return task.call("code", {}, max_attempts=1)
+
+    clock.advance(time.time() - clock.now)  # The command has the real time.
+    calls = []
+    for handler in (carries_on, fails, carries_on):
+        calls.append(call_of(shop, handler)[1])
+        raising(TimeoutError)(shop, clock)
+        run_claimable(shop, handler)
+    assert "recovery list --state outcome_unknown" in command.run("status").out
+    listed = command.run("list", "--state", "outcome_unknown").out
+    assert [call[:12] in listed for call in calls] == [True] * 3
+    closed = command.run("resolve", "--state", "outcome_unknown", "--yes")
+    assert (closed.code, closed.out.count("closed"), "Close its request" in closed.err) == (1, 2, True)
+    assert unknown(shop) == [calls[1]]

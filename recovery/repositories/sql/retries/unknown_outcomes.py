@@ -6,8 +6,8 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
-from recovery.repositories.sql.entries import OUTCOME_UNKNOWN
-from recovery.repositories.sql.tasks.lists import stored_reason
+from recovery.repositories.sql.entries import OUTCOME_UNKNOWN, RESOLVE, RETRY
+from recovery.repositories.sql.tasks.queries import stored_reason
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.storage.backends.sql import unindexed_text
 from recovery.storage.clock import NOW_ONCE
@@ -34,3 +34,16 @@ def is_recent_failure(tables: Tables) -> sa.ColumnElement[bool]:
     tasks = tables.tasks
     is_recent = last_event_at(tasks) >= NOW_ONCE - WEEK_SECONDS
     return sa.and_(sa.text(UNUSUAL_END), in_state(tasks, *UNSUCCESSFUL), is_recent)
+
+
+def awaits_settling(tables: Tables) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a call's outcome became unknown in the last week, and nobody has dealt with it."""
+    tasks = tables.tasks
+    inbox = tables.inbox.alias("unsettled_messages")
+    journal = tables.journal.alias("settlements")
+    root = sa.select(inbox.c.root).where(inbox.c.number == tasks.c.number).correlate(tasks).scalar_subquery()
+    of_call = (journal.c.number == tasks.c.number, journal.c.subject.in_((RETRY, RESOLVE)))
+    of_request = (journal.c.number == root, journal.c.subject == RESOLVE)
+    entries = (sa.select(journal.c.number).where(*each).limit(1).scalar_subquery() for each in (of_call, of_request))
+    is_unsettled = sa.and_(*(entry.is_(None) for entry in entries))
+    return is_recent_failure(tables) & sa.case((has_unknown_outcome(tables), is_unsettled), else_=sa.false())

@@ -22,9 +22,10 @@ from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.sql.common import Sql, by_number, first_by
 from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind
 from recovery.repositories.sql.retries.put_off import of_last_attempt
+from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task, decoded, stored_tasks
+from recovery.repositories.sql.tasks.queries import as_task, decoded, stored_reason, stored_tasks
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
 from recovery.storage.backends.sql import byte_length, is_any, text_after, unindexed_text
 from recovery.storage.clock import NOW_ONCE
@@ -230,13 +231,6 @@ def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
 
 
 @cache
-def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
-    """Build a subquery for the reason why a task ended unsuccessfully, as JSON."""
-    outbox = tables.outbox.alias("reasons")
-    return by_number(outbox.c.result, outbox, tables.tasks)
-
-
-@cache
 def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
     """Build an SQL expression for why a task's last attempt failed, as reported by its worker.
 
@@ -313,7 +307,7 @@ def _in_any_case(character: str) -> str:
 
 @cache
 def has_state(tables: Tables, state: str) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a task is in the given state. `open` and `retrying` are accepted too.
+    """Build the SQL condition that a task is in the given state. The pseudo-states of filters are accepted too.
 
     A running task whose lease has expired counts as pending.
     """
@@ -325,6 +319,8 @@ def has_state(tables: Tables, state: str) -> sa.ColumnElement[bool]:
         has_failed = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
         # `Later` also sets `last_error`, although the task may have recovered from its failure.
         return has_failed & of_last_attempt(tables, "kind").is_distinct_from(EntryKind.RELEASED.value)
+    if state == states.OUTCOME_UNKNOWN:
+        return awaits_settling(tables)
     if state == states.PENDING:
         return in_state(tasks, state) | is_lost
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)

@@ -92,7 +92,7 @@ class TimeRanges(Sql):
         start = max((at for at in (wanted.since, wanted.ended_since) if at is not None), default=-TIME_MAX)
         is_unusual = sa.and_(sa.text(UNUSUAL_END), last_event_at(tasks) >= start)
         kinds: list[sa.ColumnElement[bool]] = []
-        if names := [name for name in UNSUCCESSFUL if wanted.state in (None, name)]:
+        if names := [name for name in UNSUCCESSFUL if wanted.state in (None, name, states.OUTCOME_UNKNOWN)]:
             kinds.append(is_unusual & in_state(tasks, *names))
         if wanted.ended_since is not None and wanted.state in (None, states.DONE):
             is_in_time = last_event_at(tasks) < (TIME_MAX if wanted.ended_until is None else wanted.ended_until)
