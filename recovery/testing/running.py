@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import signal
 import tempfile
@@ -247,6 +248,7 @@ class _RequestState(_DrainingState):
         pending = [task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues]
         claimable = {task.queue for task in pending if task.available_at <= self._clock.now}
         limited = self._seconds_until_starts(claimable) if claimable and not self.queue.runtime.is_service else {}
+        limited |= self._seconds_of_batch_pauses(claimable)
         if self.rechecks_left and claimable - limited.keys():
             self.rechecks_left -= 1
             time.sleep(RECHECK_SECONDS)
@@ -256,6 +258,12 @@ class _RequestState(_DrainingState):
         waits += limited.values()
         self._clock.advance(min(waits, default=0.0))
         return bool(waits)
+
+    def _seconds_of_batch_pauses(self, queues: set[str]) -> dict[str, float]:
+        """Map each of these queues whose function with `batch=` is paused to the seconds until the pause ends."""
+        merging = (name for name in queues if self.slots_of[name].merging)
+        ends = {name: self.slots_of[name].health[name].stopped_until() for name in merging}
+        return {name: end - self.now() for name, end in ends.items() if self.now() < end < math.inf}
 
     def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
         """Map each throttled queue to the number of seconds until it may start another task."""

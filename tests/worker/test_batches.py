@@ -4,6 +4,7 @@ import asyncio
 import logging
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -33,6 +34,7 @@ from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
 
 in_threads = pytest.mark.parametrize("way", ["threads"], indirect=True)
+soaks = pytest.mark.release(part="soaks")
 not_async = pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
 
 
@@ -368,14 +370,37 @@ def test_4_42_a_task_that_is_cancelled_while_it_waits_for_its_call_never_runs(qu
 
 @only_postgresql
 @plain
-def test_4_42_a_locked_key_splits_a_call(shop, engine):
+def test_4_42_a_key_that_a_sender_has_locked_does_not_repeat_a_call(shop, engine):
     calls = []
     reward = rewarding(shop, calls)
-    shop.queue.send_all([reward.using(key=f"k{number}").message([number]) for number in range(2)])
+    shop.queue.send_all([reward.using(key=f"k{number % 3}").message([number]) for number in range(4)])
     with engine.begin() as sender:
-        sender.exec_driver_sql("SELECT 1 FROM task_keys WHERE key = 'k1' FOR UPDATE")
+        sender.exec_driver_sql("SELECT 1 FROM task_keys WHERE key IN ('k0', 'k1') FOR UPDATE")
         run_claimable(shop.queue, shop.app)
-    assert (calls, shop.points()) == ([[0, 1], [0], [1]], [0, 1])
+        assert (calls, shop.points()) == ([[0, 1, 2]], [0, 1, 2])
+    wait_for(lambda: not shop.queue.count_tasks(state="blocked"))
+    shop.queue.send(reward.using(key="k1").message([4]))
+    run_claimable(shop.queue, shop.app)
+    assert calls[1:] == [[3, 4]]
+
+
+@only_postgresql
+@pytest.mark.parametrize("rounds", [pytest.param(3, marks=pytest.mark.slow), pytest.param(100, marks=soaks)])
+@in_threads
+def test_4_42_senders_with_the_same_keys_race_with_calls(shop, live_queue, rounds):
+    """Each item runs once, and in the order of its key."""
+    calls = []
+    reward = rewarding(shop, calls)
+
+    def send_lane(lane):
+        for number in range(lane, 40 * rounds, 4):
+            live_queue.send(reward.using(key=f"k{number % 20}").message([number]))
+
+    with working(live_queue, shop.app), ThreadPoolExecutor(4) as senders:
+        list(senders.map(send_lane, range(4)))
+        wait_for(lambda: not live_queue.count_tasks(state="open"))
+    items = [item for call in calls for item in call]
+    assert sorted(items, key=lambda item: item % 20) == sorted(range(40 * rounds), key=lambda item: item % 20)
 
 
 def test_4_41_tasks_with_keys_keep_their_order(shop):
@@ -628,3 +653,29 @@ def test_4_43_the_function_is_alone_in_its_queue_and_batch_is_no_default():
             app.task(takes_later_type, **second)
     with pytest.raises(Misconfigured, match="defaults does not support the option batch"):
         App(defaults={"batch": 10})
+
+
+@pytest.mark.slow
+@not_async
+def test_4_42_the_worker_warns_if_a_call_goes_on_with_a_cancelled_task_that_had_a_key(live_queue, way, caplog):
+    def cancel_and_wait(numbers):
+        live_queue.cancel(queue="default", key="k0")
+        wait_for(lambda: "kept running after it was cancelled" in caplog.text)
+
+    double = doubling(way, [], cancel_and_wait, permanent=AssertionError)
+    live_queue.send_all([double.using(key=f"k{number}").message([number]) for number in range(2)])
+    run_claimable(live_queue, way.app)
+    assert column(live_queue, "state") == ["cancelled", "done"]
+
+
+@plain
+def test_4_42_run_request_waits_for_the_end_of_a_postponement(queue, way):
+    calls = []
+
+    def is_busy_at_first(numbers):
+        if len(calls) == 1:
+            raise Postponed("the provider is busy", seconds=30)
+
+    double = doubling(way, calls, is_busy_at_first)
+    way.app.handler("campaign")(lambda payload, task: task.call(double.message([4])))
+    assert run_request(queue, way.app, queue.send("campaign", {}).task_id).result == [8]

@@ -121,6 +121,8 @@ def check_result(attempt: Attempt, result: Any) -> None:
     if result is None or (isinstance(result, list) and attempt.item_count in (None, len(result))):
         return
     returned = f"an object of type {type(result).__name__}"
+    if hasattr(result, "tolist"):
+        returned += ", so call its tolist()"
     if isinstance(result, list):
         returned = f"a list of {len(result)} for a list of {attempt.item_count}"
     raise InvalidEnvelope(WRONG_RESULT.format(name=attempt.callee.name, returned=returned), field="result")
