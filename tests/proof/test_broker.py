@@ -218,3 +218,18 @@ def test_12_1_each_event_is_handled_once_and_in_order(guide, broker, shop, billi
 
     shop_queue.send("publish", {"order_id": 0, "state": "paid", "new field": 5}, key="order-0")
     wait_for(lambda: len(billing_queue.tasks(state="done", limit=1_000)) == len(rows) + 1)
+
+
+def test_4_16_only_what_concerns_all_events_pauses_the_relay(guide, broker, shop):
+    """An event that cannot be published uses attempts. While Redis refuses every write, no event does."""
+    _, queue = shop
+    broker.start_redis(guide)
+    guide.start("relay:app")
+    without_key = queue.send("publish", {"newsletter": 1}, max_attempts=1).task_id
+    assert queue.wait(without_key, PATIENCE_SECONDS).state == "failed"
+    broker.client.config_set("min-replicas-to-write", 1)
+    refused = queue.send("publish", {"order_id": 1}, key="order-1", max_attempts=2).task_id
+    wait_for(lambda: "workers_paused" in {concern.kind for concern in queue.overview().attention})
+    broker.client.config_set("min-replicas-to-write", 0)
+    task = queue.wait(refused, PATIENCE_SECONDS)
+    assert (task.state, task.attempts) == ("done", 1)
