@@ -9,6 +9,7 @@ import sqlalchemy as sa
 
 import recovery
 from recovery import App, Busy, ManualClock, Message, Misconfigured, Queue, Receiver, SchemaMismatch, migrate, move
+from recovery.storage.log import warn_once
 from recovery.storage.migrate import downgrade
 from recovery.storage.schema import tables
 from recovery.testing import run_claimable, run_request
@@ -191,7 +192,7 @@ def test_9_25_the_source_must_be_current(database_url, tmp_path):
 
 
 @only_sqlite
-def test_9_25_the_command_shows_counts_but_no_password(command, target_url):
+def test_9_25_the_command_shows_counts_but_no_password(command, target_url, caplog):
     command.send('{"message_id": "m", "deadline": 4e9, "payload": {}}')
     url = sa.make_url(target_url)
     url = url.set(password=url.password or "hunter2")
@@ -203,8 +204,13 @@ def test_9_25_the_command_shows_counts_but_no_password(command, target_url):
     )
     again = command.run("move", "--to", secret, "--to-schema", "jobs", "--json")
     assert (again.json_lines()[0]["was_done"], again.json_lines()[0]["rows"]["tasks"]) == (True, 1)
-    others = [command.run(*words) for words in (["doctor"], ["move", "--to", secret], ["move", "--undo"])]
-    assert [ran.code for ran in others] == [2, 2, 0]
+    warn_once.cache_clear()
+    caplog.clear()
+    assert (command.run("backup", "copy.db").code, "This queue was closed" in caplog.text) == (0, True)
+    commands = (["doctor"], ["doctor", "--handler", "json:dumps"], ["move", "--to", secret])
+    others = [command.run(*words) for words in (*commands, ["move", "--undo"])]
+    assert [ran.code for ran in others] == [2, 2, 2, 0]
+    assert others[1].out == others[0].out
     assert url.password not in repr([moved, again, others])
     for mistake in (
         [],

@@ -20,6 +20,8 @@ from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import label
 from recovery.model.suggestions import suggested
 from recovery.operations.doctor import Finding
+from recovery.queue import database_runtime
+from recovery.storage.moves import marks
 
 AppName = Annotated[
     str | None,
@@ -58,7 +60,10 @@ def doctor(
         raise typer.BadParameter("Specify the code with either --app or --handler. --queue needs one of them.")
     try:
         with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
-            findings = list(_rehearsal_findings(queue, app, handler, queues)) if app or handler else queue.doctor()
+            if (app or handler) and not _has_moved(queue):
+                findings = list(_rehearsal_findings(queue, app, handler, queues))
+            else:
+                findings = queue.doctor()
     except RecoveryError as error:
         findings = [Finding("error", str(error), "")]
     for finding in findings:
@@ -68,6 +73,11 @@ def doctor(
     if not (findings or as_json or app or handler):
         print("No problems found.", file=sys.stderr)
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))
+
+
+def _has_moved(queue: Queue) -> bool:
+    stored = database_runtime(queue).read(lambda connection: marks.read(connection, queue.settings.tables))
+    return stored.departure is not None
 
 
 def _rehearsal_findings(
