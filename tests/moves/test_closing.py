@@ -167,6 +167,7 @@ def test_9_26_an_unfinished_move_takes_no_other_target(source, database_url, tar
         move(database_url, target_url, report=stop_at("Finishing"))
     assert (accepts_work(database_url), accepts_work(target_url)) == (False, False)
     assert "unfinished" in source.doctor()[0].sentence
+    assert "unfinished" in source.overview().attention[0].sentence
     with pytest.raises(Misconfigured, match=r"another target.*Finish that move"):
         move(database_url, f"sqlite:///{tmp_path}/other.db")
     assert not (tmp_path / "other.db").exists()

@@ -32,7 +32,7 @@ from recovery.cli.output.terminal import error_text, wrapped
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import quoted_label
-from recovery.model.states import CANCELLED, DEAD, TASK_ENDED
+from recovery.model.states import CANCELLED, DEAD, OUTCOME_UNKNOWN, TASK_ENDED
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
 from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry
@@ -81,8 +81,7 @@ def retry(
     TASK is a task id, its first 8 or more characters, or a message id. To retry all matching tasks instead, use --state
     and the other filters: recovery retry --state failed --since 1h
     """
-    if (task_id is None) == (wanted.state is None):
-        raise typer.BadParameter("Specify one task, or select tasks with --state.")
+    _check_retry_selection(task_id, wanted)
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue:
         if task_id is not None:
@@ -126,6 +125,13 @@ def retry(
         run_in_batches(list(reversed(names)), run_again, 1 if now or is_service(database.url) else RETRY_BATCH)
 
 
+def _check_retry_selection(task_id: str | None, wanted: TaskFilter) -> None:
+    if (task_id is None) == (wanted.state is None):
+        raise typer.BadParameter("Specify one task, or select tasks with --state.")
+    if wanted.state == OUTCOME_UNKNOWN:
+        raise typer.BadParameter("These calls may have taken effect. Check each one, and then retry its request.")
+
+
 def warn_of_pauses(queue: Queue) -> None:
     """Say which pauses can still hold up the tasks that `--now` makes due."""
     for name in dict.fromkeys(concern.queue or "" for concern in queue.overview().attention if concern.can_unpause):
@@ -165,6 +171,8 @@ def cancel(
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Specify one task, or select tasks with --queue, --from or another filter.")
+    if wanted.state == OUTCOME_UNKNOWN:
+        raise typer.BadParameter("These calls have already ended. To dismiss them, use `recovery resolve`.")
     with database.open() as queue, StartedCallWarnings(queue, is_bulk=task_id is None) as started_calls:
 
         def cancel_one(open_id: str) -> bool:

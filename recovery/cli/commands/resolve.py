@@ -96,7 +96,9 @@ def resolve(
                 ask_to_continue(yes=yes)
         elif wanted.state == OUTCOME_UNKNOWN:
             names = labels_of(matching_tasks(queue, wanted))
-            confirm(f"{count_phrase(len(names), 'call')} left with an unknown outcome.", yes=yes, dry_run=dry_run)
+            confirm(
+                f"{count_phrase(len(names), 'call')} unsettled, and may have taken effect.", yes=yes, dry_run=dry_run
+            )
         else:
             names = labels_of(to_retry(queue, wanted))
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}, and not resolved.", yes=yes, dry_run=dry_run)

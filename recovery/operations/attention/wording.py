@@ -219,7 +219,8 @@ def unknown_outcomes(calls: Affected) -> Concern:
 
 def moved(departure: Departure) -> Concern:
     """Describe a queue that a move has closed."""
-    sentence = f"`recovery move` closed this queue on {departure.time} UTC. Its tasks here are an old copy"
+    status = "Its tasks here are an old copy" if departure.is_done else "The move is unfinished"
+    sentence = f"`recovery move` closed this queue on {departure.time} UTC. {status}"
     return Concern(kinds.MOVED, 1, sentence, suggested("doctor"))
 
 

@@ -5,11 +5,12 @@ from contextlib import suppress
 
 import pytest
 
-from recovery import CallFailed, Permanent, WrongState
+from recovery import CallFailed, Finish, Message, Permanent, WrongState
 from recovery.handlers import Stopped
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.service import Visitor
 
 
 class ReadTimeout(Exception):
@@ -95,7 +96,7 @@ def test_11_36_a_call_that_may_be_repeated_needs_no_attention(shop, clock):
     assert (shop.tasks(queue="code")[0].state, unknown(shop)) == ("failed", [])
 
 
-@pytest.mark.parametrize("remedy", ["retry", "result", "close", "wait"])
+@pytest.mark.parametrize("remedy", ["retry", "result", "close", "dismiss", "wait"])
 def test_11_36_what_settles_the_request_settles_its_call(shop, clock, remedy):
     def fails(_, task):
         return task.call("code", {}, max_attempts=1)
@@ -105,12 +106,11 @@ def test_11_36_what_settles_the_request_settles_its_call(shop, clock, remedy):
     run_claimable(shop, fails)
     clock.advance(6 * 86_400)
     assert unknown(shop) == [call]
-    with pytest.raises(WrongState, match="Close its request"):
-        shop.resolve(call)
     remedies = {
         "retry": lambda: shop.retry(request),
         "result": lambda: shop.resolve(call, result="paid"),
         "close": lambda: shop.resolve(request),
+        "dismiss": lambda: shop.resolve(call),
         "wait": lambda: clock.advance(2 * 86_400),
     }
     remedies[remedy]()
@@ -152,5 +152,50 @@ def test_11_36_many_calls_are_listed_and_closed_together(shop, clock, command):
     listed = command.run("list", "--state", "outcome_unknown").out
     assert [call[:12] in listed for call in calls] == [True] * 3
     closed = command.run("resolve", "--state", "outcome_unknown", "--yes")
-    assert (closed.code, closed.out.count("closed"), "Close its request" in closed.err) == (1, 2, True)
-    assert unknown(shop) == [calls[1]]
+    assert (closed.code, closed.out.count("closed"), unknown(shop)) == (0, 3, [])
+    (failed,) = shop.tasks(queue="default", state="failed")
+    assert [concern.task_ids for concern in shop.overview().attention] == [(failed.task_id,)]
+    assert shop.retry(failed.task_id).warnings
+    assert [command.run(verb, "--state", "outcome_unknown").code for verb in ("retry", "cancel")] == [2, 2]
+
+
+@pytest.mark.parametrize("shape", ["retried", "closed and retried", "sent by another task"])
+def test_11_36_closing_a_request_closes_its_own_calls_and_no_others(shop, clock, shape):
+    def handler(payload, task):
+        if payload:
+            return Finish(None, then=[Message("default", {}), Message("default", {})])
+        return task.call("code", {}, max_attempts=1)
+
+    def time_out():
+        run_claimable(shop, handler)
+        while shop.count_tasks(queue="code", state="pending"):
+            raising(TimeoutError)(shop, clock)
+        run_claimable(shop, handler)
+
+    first = shop.send("default", {"sends": True} if shape == "sent by another task" else {}).task_id
+    time_out()
+    if shape == "closed and retried":
+        shop.resolve(first)
+    if shape != "sent by another task":
+        shop.retry(first)
+        time_out()
+    request = shop.tasks(queue="default", state="failed")[0].task_id
+    before = {task.caller: task.task_id for task in shop.tasks(state="outcome_unknown")}
+    assert len(before) == 1 + (shape == "sent by another task")
+    shop.resolve(request)
+    del before[request]
+    assert unknown(shop) == list(before.values())
+
+
+def test_11_36_the_page_lists_and_dismisses_a_call(shop, clock, api):  # noqa: F811
+    _, call = call_of(shop)
+    raising(TimeoutError)(shop, clock)
+    run_claimable(shop, carries_on)
+    page = Visitor(api, "boss", operates=True)
+    assert "/tasks?state=outcome_unknown" in page.get("/").html
+    path = f"/tasks/{call}"
+    assert path in page.get("/tasks?state=outcome_unknown").html
+    assert "resolve it without a result" in page.get(path).post(path, do="resolve", result="1").text
+    assert "Resolve without a result" in page.get(path).text
+    page.post(path, do="close")
+    assert unknown(shop) == []

@@ -17,7 +17,7 @@ from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntrySql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.retries.retry_plans import RetryPlanSql, has_ended_badly
 from recovery.repositories.sql.retries.retrying import RetrySql
-from recovery.repositories.sql.retries.unknown_outcomes import has_unknown_outcome
+from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling, has_unknown_outcome
 from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
 from recovery.repositories.sql.tasks.locking import TaskLeases
 from recovery.repositories.sql.tasks.lookups import LookupSql
@@ -57,6 +57,7 @@ class ResolutionSql(Sql):
             raise WrongState(f"Message {message_id!r} cannot be resolved: its task is {latest.state}.{remedy}")
         if result is None:
             self.journal.add_action(RESOLVE, request, name, reason)
+            self._close_calls(self._unknown_calls_of(latest), name, reason)
             return Resolved(request.task_id, duplicate=False)
         return Resolved(self._give_result(request, result, name, reason), duplicate=False)
 
@@ -65,9 +66,9 @@ class ResolutionSql(Sql):
     ) -> Resolved:
         prefix = request.task_id[:12]
         if result is None:
-            if self._may_close(call, request):
+            if self._has_unknown_outcome(call):
                 if call.resolved_at is None:
-                    self.journal.add_actions(RESOLVE, list(self.leases.lock([call.task_id]).values()), by, why)
+                    self._close_calls([call.task_id], by, why)
                 return Resolved(call.task_id, duplicate=call.resolved_at is not None)
             raise WrongState(
                 f"A call or question cannot be closed by itself. Close its request: {suggested('resolve', prefix)}"
@@ -78,17 +79,17 @@ class ResolutionSql(Sql):
                 "This call cannot be resolved. Only an answer ends a question, and only an event ends a wait. "
                 f"Run: {command}"
             )
-        latest = call
-        while (retry := self.lookups.stored(retry_id(latest.sender, latest.task_id))) is not None:
-            latest = retry
+        latest = self._latest_retry(call)
         if latest.resolved_at is not None and latest.result == result:
             return Resolved(latest.task_id, duplicate=True)
         failed_calls = self._failed_calls(request) if has_ended_badly(request) else []
         row = self.leases.lock_one(latest.task_id) if latest.task_id in failed_calls else None
         if row is None or not has_ended_badly(row):
+            dismissal = "To dismiss it, resolve it without a result. " * self._has_unknown_outcome(latest)
             raise WrongState(
                 "A call can be given a result only if its request failed because of it or was cancelled. "
-                f"This call is {latest.state}, and its request is {request.state}. See: {suggested('show', prefix)}"
+                f"This call is {latest.state}, and its request is {request.state}. "
+                f"{dismissal}See: {suggested('show', prefix)}"
             )
         task_id = self._give_result(row, result, by, why)
         others = self._failed_calls(request)
@@ -97,12 +98,30 @@ class ResolutionSql(Sql):
         outcome = self.retries.retry(request.task_id, by, why, None, even_if_spent=True)
         return Resolved(task_id, duplicate=False, request=outcome.task_id, warnings=outcome.warnings)
 
-    def _may_close(self, call: StoredTaskRow, request: NamedTaskRow) -> bool:
-        """Return whether a call's outcome is unknown, and its request does not depend on it."""
-        if not has_ended_badly(call) or (has_ended_badly(request) and call.task_id in self._failed_calls(request)):
-            return False
+    def _has_unknown_outcome(self, call: StoredTaskRow) -> bool:
         is_unknown = sa.select(has_unknown_outcome(self.tables)).where(self.tables.tasks.c.number == call.number)
-        return bool(self.execute(is_unknown).scalar())
+        return has_ended_badly(call) and bool(self.execute(is_unknown).scalar())
+
+    def _unknown_calls_of(self, request: StoredTaskRow) -> list[str]:
+        """Return the unsettled calls with an unknown outcome that a request, or a task that it retries, has made."""
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        in_chain = sa.select(inbox.c.task_id).join_from(inbox, tasks, inbox.c.number == tasks.c.number)
+        in_chain = in_chain.where(inbox.c.root == (request.root or request.number), awaits_settling(self.tables))
+        return [
+            task_id
+            for task_id in self.execute(in_chain).scalars().all()
+            if self._latest_retry(self.lookups.request_of(task_id)).task_id == request.task_id
+        ]
+
+    def _close_calls(self, task_ids: list[str], by: str | None, why: str | None) -> None:
+        if task_ids:
+            self.journal.add_actions(RESOLVE, list(self.leases.lock(task_ids).values()), by, why)
+
+    def _latest_retry(self, task: StoredTaskRow) -> StoredTaskRow:
+        while (retry := self.lookups.stored(retry_id(task.sender, task.task_id))) is not None:
+            task = retry
+        return task
 
     def _failed_calls(self, request: NamedTaskRow) -> list[str]:
         plan = RetryPlanSql(self.unit).plans([request.task_id])[request.task_id]
