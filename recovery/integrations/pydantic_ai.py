@@ -237,7 +237,7 @@ def _fail(summary: str, details: str) -> None:
 
 
 async def _mark(_name: str) -> None:
-    """Be the function of a step that only records that it was reached."""
+    """Do nothing. A step with this function only records that it was reached."""
 
 
 def _agent_runs() -> list[_AgentRun]:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 def sync(file: Path) -> None:
     """Flush a file and its directory entry to disk."""
-    if sys.platform == "win32":  # It flushes only a file that is open for writing, and no folder.
+    if sys.platform == "win32":  # Windows cannot flush a folder, or a file that is open only for reading.
         with file.open("r+b") as opened:
             os.fsync(opened.fileno())
         return

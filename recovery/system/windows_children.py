@@ -1,4 +1,4 @@
-"""Stand in for a fork on Windows, by running the parent's command a second time.
+"""Replace a fork on Windows by running the parent's command a second time.
 
 The child repeats what its parent did, up to the point where the parent started it. On the way, both ask for the same
 blocks of shared memory in the same order, and so each block can be named by its position.

@@ -28,7 +28,7 @@ import time
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-if sys.platform != "win32":  # There, only the helpers in this module are used.
+if sys.platform != "win32":  # Windows uses only this module's helpers.
     import fcntl
 
 DESCRIPTIONS: Final = {

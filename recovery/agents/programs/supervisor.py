@@ -32,7 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
-if sys.platform != "win32":  # There, only the names in this module are used.
+if sys.platform != "win32":  # Windows uses only this module's constants.
     import fcntl
     import termios
 

@@ -44,7 +44,7 @@ class HookTurns:
         return {queue: BATCH_MAX if now < turn.kept_until else int(turn.is_hooks_turn) for queue, turn in turns.items()}
 
     def notice_end(self, queue: str, ran_seconds: float, now: float) -> None:
-        """Let a queue's hooks have as much time as its task has just had, up to a limit."""
+        """After a task, give its queue's hooks priority for as long as that task ran, up to a limit."""
         if self._turns and (turn := self._turns.get(queue + HOOK_QUEUE_SUFFIX)) is not None and turn.may_be_kept:
             turn.kept_until = now + min(ran_seconds, TURN_SECONDS_MAX)
             turn.may_be_kept = False
