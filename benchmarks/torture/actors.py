@@ -257,7 +257,7 @@ def accept(actor: Actor) -> None:
 
 def keep(actor: Actor) -> None:
     """Do what a scheduler and a curious person do."""
-    actor.subject.inspect()
+    actor.subject.inspect(except_queues=[batches.QUEUE])
     actor.subject.reconcile()
 
     def look() -> None:

@@ -12,6 +12,8 @@ import sqlalchemy as sa
 
 from recovery import App, AuthContext, Envelope, Queue, open_engine
 from recovery.testing import Violation
+from recovery.testing.tables import read_open_tasks
+from recovery.testing.waiting_rules import stranded
 
 from ..harness.databases import Tables
 from ..harness.measure import say
@@ -59,7 +61,12 @@ def send_some(queue: Queue, auth: AuthContext, name: str, chance: random.Random)
 
 
 def judge(tables: Tables) -> Iterator[Violation]:
-    """Check that exactly the done tasks have their effect, and that no good item has failed as a bad one."""
+    """Check that exactly the done tasks have their effect, and that no good item has failed as a bad one.
+
+    A task may end without passing its key on (clause 12.2), so keys are checked only after a sweep.
+    """
+    with Queue.open(tables.url, table_prefix=tables.prefix) as queue:
+        queue.reconcile()
     schema = tables.schema
     tasks = schema.tasks
     with tables.begin() as connection:
@@ -68,11 +75,13 @@ def judge(tables: Tables) -> Iterator[Violation]:
         joined = joined.outerjoin(schema.outbox, schema.outbox.c.number == tasks.c.number)
         columns = (schema.inbox.c.payload, tasks.c.state, tasks.c.last_error, schema.outbox.c.result)
         rows = connection.execute(sa.select(*columns).select_from(joined).where(tasks.c.queue == QUEUE)).all()
+        open_tasks = [task for task in read_open_tasks(connection, tables.prefix) if task["queue"] == QUEUE]
         numbers = sa.select(tasks.c.number).where(tasks.c.queue == QUEUE)
         for table in (schema.journal, schema.outbox, schema.inbox, tasks):
             connection.execute(sa.delete(table).where(table.c.number.in_(numbers)))
         connection.execute(sa.delete(schema.task_keys).where(schema.task_keys.c.queue == QUEUE))
     say(f"The function with batch= has done {sum(row.state == 'done' for row in rows):,} of {len(rows):,} tasks")
+    yield from (Violation("waits for something", *finding) for finding in stranded(open_tasks))
     for row in rows:
         (item,) = json.loads(row.payload)["items"]
         is_done = row.state == "done"

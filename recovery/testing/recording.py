@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
@@ -137,18 +137,19 @@ class RecordedQueue(Recorded):
         asked = {"task_id": task_id, "owner": by, "result": digest(answer)}
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
-    def inspect(self) -> None:
+    def inspect(self, *, except_queues: Collection[str] = ()) -> None:
         """Look for tasks that are in the wrong state right now, and record them in the history file.
 
         An example is a task still suspended after its children have ended. Call this during the test, because periodic
-        maintenance would hide such a bug by the end.
+        maintenance would hide such a bug by the end. Leave out the queues of functions with a session if their tasks
+        have keys, because such a task may pass its key on after it has ended (clause 12.2).
         """
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)
         self.note(
             "inspect",
             lambda: database_runtime(self.queue).read(read),
-            lambda tasks: {"stranded": list(stranded(tasks))},
+            lambda tasks: {"stranded": list(stranded(task for task in tasks if task["queue"] not in except_queues))},
         )
 
     def claim_reply(self, owner: str, limit: int = 1) -> list[Delivery]:

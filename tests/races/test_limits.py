@@ -1,10 +1,13 @@
 """Two claims, or a claim and a resume, want the last place or start of a limited queue."""
 
 import contextlib
+import time
 
 import pytest
+import sqlalchemy as sa
 
-from recovery import Busy, Message
+from recovery import Busy, Message, Queue
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import LEASE_SECONDS
 
@@ -48,3 +51,25 @@ def test_17_2_a_claim_does_not_lock_the_limits_of_an_empty_queue(queue):
     with queue.engine.begin() as claiming, queue.engine.begin() as other:
         assert queue.on(claiming).claim("a") is None
         assert other.execute(queue.settings.tables.limits.select().with_for_update(skip_locked=True)).first()
+
+
+@only_postgresql
+def test_17_2_the_claim_of_an_isolated_task_begins_after_its_wait_for_the_limit(engine):
+    """Otherwise the wait would shorten its lease, and its history would show it beside the task that it waited for."""
+    waits_ended_at = []
+
+    def wait_at_the_limits_lock(_connection, _cursor, statement, *_):
+        if statement.startswith("SELECT task_limits.queue") and "FOR NO KEY UPDATE" in statement:
+            time.sleep(0.05)
+            waits_ended_at.append(time.time())
+
+    with Queue(engine, principal="shop", lease_seconds=60) as queue:
+        queue.limit("default", running=1)
+        task_id = queue.send("default", {}, max_attempts=2).task_id
+        queue.claim("dies")
+        with engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE tasks SET lease_until = claimed_at")
+        queue.reconcile()
+        sa.event.listen(engine, "before_cursor_execute", wait_at_the_limits_lock)
+        Worker(queue, lambda _, claim: claim.lease_until - 60).run(drain=True)
+        assert queue.task(task_id).result >= waits_ended_at[0] - 0.001
