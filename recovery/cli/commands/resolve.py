@@ -67,12 +67,8 @@ def resolve(
     TASK is a task id, its first 8 or more characters, or a message id. To close all matching tasks instead, use --state
     and the other filters: recovery resolve --state failed --until 1d
     """
-    if (task_id is None) == (wanted.state is None) or wanted.state not in (
-        None,
-        *TASK_BAD_ENDS,
-        CANCELLED,
-        OUTCOME_UNKNOWN,
-    ):
+    closable_states = (*TASK_BAD_ENDS, CANCELLED, OUTCOME_UNKNOWN)
+    if (task_id is None) == (wanted.state is None) or wanted.state not in (None, *closable_states):
         raise typer.BadParameter(
             "Specify one task, or select tasks with --state failed, expired, hop_limit, cancelled or outcome_unknown."
         )

@@ -51,7 +51,7 @@ def without_none(**settings: Any) -> dict[str, Any]:
 
 def check_settings(settings: Mapping[str, Any], mistakes: Mistakes) -> None:
     """Validate queue settings that came from options, and add an error to `mistakes` for each invalid one."""
-    given: dict[str, Any] = {"schema": None, **settings}  # An invalid RECOVERY_SCHEMA would fail every check.
-    for name, value in given.items():
+    values: dict[str, Any] = {"schema": None, **settings}  # An invalid RECOVERY_SCHEMA would fail every check.
+    for name, value in values.items():
         with mistakes.about(name):
             Settings(**{name: value})

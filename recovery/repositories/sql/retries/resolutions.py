@@ -6,7 +6,7 @@ import sqlalchemy as sa
 
 from recovery.errors import WrongState
 from recovery.model import states
-from recovery.model.encoding.canonical import own_message_id, retry_id
+from recovery.model.encoding.canonical import own_message_id
 from recovery.model.inputs.new_messages import retried
 from recovery.model.messages import QUESTION_ATTEMPTS, Actor, Resolved
 from recovery.model.options import EXPIRES_IN
@@ -79,7 +79,7 @@ class ResolutionSql(Sql):
                 "This call cannot be resolved. Only an answer ends a question, and only an event ends a wait. "
                 f"Run: {command}"
             )
-        latest = self._latest_retry(call)
+        latest = self.lookups.latest_retry(call)
         if latest.resolved_at is not None and latest.result == result:
             return Resolved(latest.task_id, duplicate=True)
         failed_calls = self._failed_calls(request) if has_ended_badly(request) else []
@@ -111,17 +111,12 @@ class ResolutionSql(Sql):
         return [
             task_id
             for task_id in self.execute(in_chain).scalars().all()
-            if self._latest_retry(self.lookups.request_of(task_id)).task_id == request.task_id
+            if self.lookups.latest_retry(self.lookups.request_of(task_id)).task_id == request.task_id
         ]
 
     def _close_calls(self, task_ids: list[str], by: str | None, why: str | None) -> None:
         if task_ids:
             self.journal.add_actions(RESOLVE, list(self.leases.lock(task_ids).values()), by, why)
-
-    def _latest_retry(self, task: StoredTaskRow) -> StoredTaskRow:
-        while (retry := self.lookups.stored(retry_id(task.sender, task.task_id))) is not None:
-            task = retry
-        return task
 
     def _failed_calls(self, request: NamedTaskRow) -> list[str]:
         plan = RetryPlanSql(self.unit).plans([request.task_id])[request.task_id]
