@@ -263,7 +263,7 @@ def copy_as_a_tool_would(source_url, target_url):
 def test_the_steps_of_the_guide(tmp_path, target_url, target_has):
     guide = (ROOT / "docs/database/choose.md").read_text()
     section = guide.partition("## Move to another database")[2].partition("\n## ")[0]
-    *steps, check, drop_copy = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    *steps, check = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     (tmp_path / "copy_tables.py").write_text(section.partition("```py\n")[2].partition("```")[0])
     (tmp_path / "shop.py").write_text(SHOP)
     source = f"sqlite:///{tmp_path}/shop.db"
@@ -277,11 +277,13 @@ def test_the_steps_of_the_guide(tmp_path, target_url, target_has):
         execute(target_url, 'CREATE TABLE "order" (id serial PRIMARY KEY, receipt json)')
     if target_has == "a tool's copy":
         copy_as_a_tool_would(source, new_url.replace("postgresql:", "postgresql+psycopg:"))
-        with pytest.raises(Misconfigured, match="another tool has copied them"):
+        with pytest.raises(Misconfigured, match="another tool has copied them") as refusal:
             move(source, target_url)
         with Queue.open(target_url, principal="shop") as queue, pytest.raises(SchemaMismatch, match="no number"):
             queue.send("orders", {})
-        steps.insert(0, drop_copy)
+        drop_copy = str(refusal.value).partition("drop them with: ")[2]
+        password = sa.make_url(target_url).password or ""  # An error never shows it.
+        steps.insert(0, f"PGPASSWORD='{password}' {drop_copy}")
     run("console", "\n".join([f"export NEW_URL='{new_url}'", *steps, f"{check.strip()} || [ $? = 1 ]"]), tmp_path)
     execute(target_url, 'INSERT INTO "order" DEFAULT VALUES')
     assert execute(target_url, 'SELECT id, json_typeof(receipt) FROM "order" ORDER BY id') == [
