@@ -50,17 +50,17 @@ class Peer:
 RECOVERY = Peer("recovery_adapter")
 EARLIER = Peer("recovery_adapter", is_earlier=True)
 PGQUEUER = Peer(
-    "pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.9", "psutil==7.2.2")
+    "pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.11", "psutil==7.2.2")
 )
 PROCRASTINATE = Peer(
     "procrastinate_adapter",
     "postgresql",
-    ("procrastinate==3.10.0", "sqlalchemy==2.1.9", "psycopg[binary]==3.3.9", "psutil==7.2.2"),
+    ("procrastinate==3.10.0", "sqlalchemy==2.1.10", "psycopg[binary]==3.3.11", "psutil==7.2.2"),
 )
-OBAN = Peer("oban_adapter", "postgresql", ("oban==0.7.0", "psycopg[binary]==3.3.9"), (3, 12))
+OBAN = Peer("oban_adapter", "postgresql", ("oban==0.7.0", "psycopg[binary]==3.3.11"), (3, 12))
 BULLMQ = Peer("bullmq_adapter.cjs", "postgresql", ("bullmq@6.9.0", "pg@8.23.1"))
-DBOS = Peer("dbos_adapter", "", ("dbos==3.9.0", "psycopg[binary]==3.3.9"))
-HUEY = Peer("huey_adapter", "sqlite", ("huey==3.5.5",))
+DBOS = Peer("dbos_adapter", "", ("dbos==3.9.0", "psycopg[binary]==3.3.11"))
+HUEY = Peer("huey_adapter", "sqlite", ("huey==3.6.0",))
 PERSIST_QUEUE = Peer("persistqueue_adapter", "sqlite", ("persist-queue==1.1.0",))
 LITEQUEUE = Peer("litequeue_adapter", "sqlite", ("litequeue==0.14",), (3, 12))
 
