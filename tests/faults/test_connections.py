@@ -8,6 +8,7 @@ import itertools
 import time
 
 import pytest
+import sqlalchemy as sa
 
 from recovery import Busy, CommitUnknown, Fenced, Queue, StatementFailed, Unavailable, migrate, open_engine
 from recovery.storage.backends.postgresql import watchdog
@@ -217,3 +218,19 @@ def test_10_1_no_connection_is_free(engine, clock):
             queue.receive(envelope(), AUTH)
     assert not queue.receive(envelope(), AUTH).duplicate
     engine.dispose()
+
+
+def test_a_connection_that_returns_to_the_pool_during_close_is_closed(database_url):
+    """Another thread may close the queue at any moment. Here, a listener picks the last one."""
+    queue = Queue.open(database_url)
+    returning = []
+    closed = []
+
+    def close_queue(driver, _record):
+        returning.append(driver)
+        queue.close()
+
+    sa.event.listen(queue.engine, "checkin", close_queue, once=True)
+    sa.event.listen(queue.engine, "close", lambda driver, _record: closed.append(driver))
+    queue.tasks()
+    assert returning[0] in closed
