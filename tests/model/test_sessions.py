@@ -35,6 +35,8 @@ HARMFUL = (
     "duplicate",
     "raise",
 )
+RARE_PROGRAMS = (["remove", "insert"], ["remove", "gather", "rollback"])
+"""Every run includes these, because few seeds produce them."""
 KINDS = ("sessionmaker", "scoped", "flask", "async", "async_scoped")
 
 
@@ -275,7 +277,8 @@ def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slo
             Base.metadata.create_all(connection)
             connection.execute(sa.insert(Row).values(name="taken"))
         world.programs = {str(number): Program(str(number), chance) for number in range(count)}
-        vars(world.programs["0"]).update(steps=["remove", "insert"], uses_registry=True)  # Few seeds have this one.
+        for number, steps in enumerate(RARE_PROGRAMS):
+            vars(world.programs[str(number)]).update(steps=steps, uses_registry=True)
         queue.send_all(world.work.using(message_id=name).message(name) for name in world.programs)
         run_claimable(queue, world.app)
         with world.engine.connect() as connection:
