@@ -237,6 +237,7 @@ def test_9_26_a_move_is_killed_at_each_commit(new_database, moment):
 @pytest.mark.parametrize(
     "rounds", [pytest.param(3, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.release(part="soaks"))]
 )
+@pytest.mark.timeout(1200)  # A hundred rounds create and migrate 250 databases.
 def test_9_26_two_moves_race_with_senders(new_database, rounds):
     """Every acknowledged task is in the one target that has won, whether the moves have the same target or not."""
 
