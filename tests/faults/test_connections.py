@@ -221,7 +221,7 @@ def test_10_1_no_connection_is_free(engine, clock):
 
 
 def test_a_connection_that_returns_to_the_pool_during_close_is_closed(database_url):
-    """Another thread may close the queue at any moment. Here, a listener picks the last one."""
+    """A listener stands in for another thread, and closes the queue just before the pool takes the connection."""
     queue = Queue.open(database_url)
     returning = []
     closed = []
