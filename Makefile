@@ -159,12 +159,12 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 PUBLISHED := --out benchmarks/baselines
 LAST_RELEASE := --earlier 2fe399a
 
-baselines: setup ## measure all published figures again, also in Docker, in about three hours
+baselines: setup ## measure all published figures again, also in Docker, in about four hours
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench senders --sqlite --rounds 7 $(PUBLISHED)
-	$(BIN)/recovery bench contention --sqlite --container --rounds 5 $(PUBLISHED)
+	$(BIN)/recovery bench contention --sqlite --container --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)
