@@ -163,7 +163,7 @@ baselines: setup ## measure all published figures again, also in Docker, in abou
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
-	$(BIN)/recovery bench senders --sqlite --rounds 7 $(PUBLISHED)
+	$(BIN)/recovery bench senders --sqlite --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --sqlite --container --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
