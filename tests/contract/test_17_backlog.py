@@ -140,19 +140,31 @@ def test_17_9_a_small_queue_accepts_tasks_as_soon_as_it_has_room(shop, seconds):
     assert not shop.send("mail", {}).duplicate
 
 
+@pytest.fixture
+def statements():
+    """The SQL of all engines, because a send may go through a repository on an application's engine."""
+    recorded = []
+
+    def record(_connection, _cursor, statement, *_):
+        recorded.append(statement)
+
+    sa.event.listen(sa.Engine, "before_cursor_execute", record)
+    yield recorded
+    sa.event.remove(sa.Engine, "before_cursor_execute", record)
+
+
 @pytest.mark.slow
-def test_17_9_a_large_queue_near_its_limit_is_seldom_counted(shop, seconds):
+def test_17_9_a_large_queue_near_its_limit_is_seldom_counted(statements, shop, seconds):
     fill(shop, 2_000)
     shop.claim_batch("w", 10, ["mail"])
     seconds[0] += 1
-    counts = []
-    sa.event.listen(shop.engine, "before_cursor_execute", lambda *event: counts.append("count(" in event[2]))
+    statements.clear()
     for _ in range(10):
         shop.send("mail", {})
     for _ in range(10):
         with pytest.raises(QueueFull):
             shop.send("mail", {})
-    assert sum(counts) == 2
+    assert sum("count(" in statement for statement in statements) == 2
 
 
 def test_17_9_a_refusal_leaves_the_callers_transaction_usable(shop, plain_engine):
@@ -166,12 +178,11 @@ def test_17_9_a_refusal_leaves_the_callers_transaction_usable(shop, plain_engine
     assert shop.count_tasks(queue="other") == 2
 
 
-def test_17_9_another_process_notices_a_limit_within_a_second(shop, open_queue, engine, seconds):
+def test_17_9_another_process_notices_a_limit_within_a_second(statements, shop, open_queue, engine, seconds):
     shop.send("mail", {})
     with engine.begin() as connection:
         connection.exec_driver_sql("INSERT INTO task_backlog_limits VALUES ('mail', 1)")
-    statements = []
-    sa.event.listen(shop.engine, "before_cursor_execute", lambda *event: statements.append(event[2]))
+    statements.clear()
     shop.send("mail", {})
     assert not [statement for statement in statements if "backlog" in statement]
     seconds[0] += 1
