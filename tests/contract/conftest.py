@@ -38,6 +38,19 @@ def delivering(queue) -> Callable[..., Delivery]:
 
 
 @pytest.fixture
+def statements() -> Iterator[list[str]]:
+    """Records each SQL statement. It listens to all engines, because a repository may not use the queue's engine."""
+    recorded = []
+
+    def record(_connection, _cursor, statement, *_):
+        recorded.append(statement)
+
+    sa.event.listen(sa.Engine, "before_cursor_execute", record)
+    yield recorded
+    sa.event.remove(sa.Engine, "before_cursor_execute", record)
+
+
+@pytest.fixture
 def refuse(engine: sa.Engine) -> Iterator[Callable[..., None]]:
     """Makes the database refuse each INSERT or UPDATE of a table after which a condition on NEW would hold.
 

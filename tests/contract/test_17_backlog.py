@@ -6,7 +6,6 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import sqlalchemy as sa
 import urllib3
 from sqlalchemy.orm import sessionmaker
 from typer.testing import CliRunner
@@ -138,19 +137,6 @@ def test_17_9_a_small_queue_accepts_tasks_as_soon_as_it_has_room(shop, seconds):
         shop.send("mail", {})
     shop.claim("w", ["mail"])
     assert not shop.send("mail", {}).duplicate
-
-
-@pytest.fixture
-def statements():
-    """The SQL of all engines, because a send may go through a repository on an application's engine."""
-    recorded = []
-
-    def record(_connection, _cursor, statement, *_):
-        recorded.append(statement)
-
-    sa.event.listen(sa.Engine, "before_cursor_execute", record)
-    yield recorded
-    sa.event.remove(sa.Engine, "before_cursor_execute", record)
 
 
 @pytest.mark.slow

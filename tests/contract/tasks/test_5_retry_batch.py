@@ -1,7 +1,5 @@
 """Many retries in one transaction."""
 
-import sqlalchemy as sa
-
 from recovery import NotFound, WrongState
 from tests.plugins.queues import AUTH, envelope
 
@@ -31,17 +29,10 @@ def test_5_9_each_task_of_a_batch_has_its_own_answer(queue):
     assert queue.retry_batch([]) == []
 
 
-def test_5_9_a_larger_batch_needs_no_more_statements(queue):
-    batches, counts = [failed(queue, 2), failed(queue, 12)], []
-
-    def count(*_):
-        counts[-1] += 1
-
-    sa.event.listen(sa.Engine, "before_execute", count)
-    try:
-        for task_ids in batches:
-            counts.append(0)
-            queue.retry_batch(task_ids)
-    finally:
-        sa.event.remove(sa.Engine, "before_execute", count)
+def test_5_9_a_larger_batch_needs_no_more_statements(statements, queue):
+    counts = []
+    for task_ids in [failed(queue, 2), failed(queue, 12)]:
+        statements.clear()
+        queue.retry_batch(task_ids)
+        counts.append(len(statements))
     assert counts[0] >= counts[1] > 0
