@@ -13,7 +13,7 @@ jobs:
   make:
     name: make release-check-${{ matrix.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 75
     strategy:
       fail-fast: false
       matrix:
