@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import os
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -20,7 +19,7 @@ from recovery.storage.log import warn_once
 from recovery.storage.migrate import downgrade
 from recovery.storage.moves import marks
 from tests.moves.stored import execute, rows_of
-from tests.plugins.commands import ROOT, Command, wait_for
+from tests.plugins.commands import Command, unpack_release, wait_for
 from tests.plugins.databases import only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.upgrade.catalogs import catalog_of
@@ -275,8 +274,7 @@ def test_9_27_a_forgotten_sender_and_worker_fail_visibly(
     forgotten.folder.mkdir()
     (forgotten.folder / "shop.py").write_text("def handler(payload):\n    open('ran', 'w').close()\n")
     if release != "this":
-        archive = subprocess.check_output(["git", "archive", release, "recovery", "migrations"], cwd=ROOT)
-        subprocess.run(["tar", "x"], input=archive, cwd=forgotten.folder, check=True)
+        unpack_release(release, forgotten.folder)
     source.send("later", {}, delay=3600)
     connected = forgotten.start("work", "--handler", "shop:handler", "--queue", "later")
     wait_for(source.workers)

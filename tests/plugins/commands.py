@@ -161,6 +161,14 @@ def line(message_id: str, **changes: Any) -> str:
     return json.dumps({"message_id": message_id, "deadline": 4e9, "payload": {"n": 1}, **changes})
 
 
+def unpack_release(commit: str, folder: Path) -> None:
+    """Put the code of an earlier release into a folder. Python prefers it to today's when it runs there."""
+    if IS_WINDOWS:
+        pytest.skip("Releases before 0.8.0 do not run on Windows.")
+    archive = subprocess.check_output(["git", "archive", commit, "recovery", "migrations"], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
+
+
 def wait_for(condition: Callable[[], object]) -> None:
     """Wait until something is true."""
     end = time.monotonic() + PATIENCE_SECONDS

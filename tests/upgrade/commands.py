@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from recovery import migrate
-from tests.plugins.commands import ROOT, Command
+from tests.plugins.commands import ROOT, Command, unpack_release
 
 FIRM = """
 from sqlalchemy.orm import DeclarativeBase, Mapped, make_transient_to_detached, mapped_column
@@ -32,8 +32,7 @@ def handler(payload, task):
 @pytest.fixture
 def released(tmp_path, empty_url):
     """The command of 97fd088 on today's tables."""
-    archive = subprocess.check_output(["git", "archive", "97fd088", "recovery", "migrations"], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=tmp_path, check=True)
+    unpack_release("97fd088", tmp_path)
     (tmp_path / "firm.py").write_text(FIRM)
     migrate(empty_url)
     command = Command(tmp_path, empty_url)

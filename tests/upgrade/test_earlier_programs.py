@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.commands import ROOT
+from tests.plugins.commands import ROOT, unpack_release
 
 PROGRAMS = sorted(Path(__file__).with_name("earlier_programs").glob("*/*.py"))
 
@@ -29,8 +29,7 @@ def test_a_program_of_an_earlier_release(program, code, empty_url, tmp_path):
     if code == "then":
         library = tmp_path / "release"
         library.mkdir()
-        archive = subprocess.check_output(["git", "archive", program.parent.name, "recovery", "migrations"], cwd=ROOT)
-        subprocess.run(["tar", "x"], input=archive, cwd=library, check=True)
+        unpack_release(program.parent.name, library)
     url = empty_url.replace("postgresql:", "postgresql+psycopg:")
     variables = {"PYTHONPATH": str(library), "RECOVERY_URL": url, "XDG_DATA_HOME": str(tmp_path / "data")}
     ran = subprocess.run(

@@ -1,12 +1,11 @@
 """Released workers keep running while the tables are migrated, and then share the work with new ones (9.2)."""
 
-import subprocess
 from collections import Counter
 
 import pytest
 
 from recovery import Queue, migrate
-from tests.plugins.commands import ROOT, Command, wait_for
+from tests.plugins.commands import Command, unpack_release, wait_for
 
 pytestmark = pytest.mark.slow
 SHOP = """
@@ -28,8 +27,7 @@ def commands(request, tmp_path, empty_url):
     for command in (old, new):
         command.folder.mkdir()
         (command.folder / "shop.py").write_text(SHOP)
-    archive = subprocess.check_output(["git", "archive", request.param, "recovery", "migrations"], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=old.folder, check=True)
+    unpack_release(request.param, old.folder)
     yield old, new
     old.close()
     new.close()

@@ -1,6 +1,5 @@
 """Requests that 688dd75 has suspended go on, and its worker and its service run beside this release."""
 
-import subprocess
 from contextlib import ExitStack
 
 import pytest
@@ -10,7 +9,7 @@ from recovery.remote.webhooks import WebhookReceiver
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from recovery.worker.dispatcher import Dispatcher
-from tests.plugins.commands import ROOT, Command
+from tests.plugins.commands import Command, unpack_release
 from tests.plugins.service import Api
 from tests.plugins.sites import SECRET, Site
 from tests.plugins.steps import Bank, app_of, attention, payroll
@@ -53,8 +52,7 @@ def released(tmp_path, empty_url):
     """The command of 688dd75 on its own tables. Python prefers the package in the folder where it runs."""
     folder = tmp_path / "released"
     folder.mkdir()
-    archive = subprocess.check_output(["git", "archive", "688dd75", "recovery", "migrations"], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
+    unpack_release("688dd75", folder)
     (folder / "firm.py").write_text(OLD_FIRM)
     command = Command(folder, empty_url)
     command.run = lambda *arguments: command.end(command.start(*arguments))
