@@ -214,6 +214,7 @@ def test_an_agent_learns_that_its_task_was_cancelled(tools, command):
     assert answer == "not stored: this task has already ended, and is cancelled; stop working on it"
 
 
+@pytest.mark.release(part="agents")
 @on_sqlite
 def test_an_open_session(tools, command):
     """One agent sends a task, another one does it, and the first one reads the result."""

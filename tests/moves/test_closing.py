@@ -101,6 +101,7 @@ def test_9_27_every_write_fails_and_reading_works(source, database_url, target_u
     assert rows_of(database_url) == rows_of(target_url)
 
 
+@pytest.mark.slow
 def test_9_27_migrations_leave_a_closed_source_alone_or_drop_it(source, database_url, target_url, backend, caplog):
     catalog = catalog_of(database_url)
     move(database_url, target_url)
@@ -123,6 +124,7 @@ def test_9_27_migrations_leave_a_closed_source_alone_or_drop_it(source, database
     assert source.claim("worker").payload == {"n": 0}
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_27_a_restore_does_not_reopen_the_source(source, command, target_url, tmp_path):
     assert command.run("backup", tmp_path / "backup.db").code == 0
@@ -135,6 +137,7 @@ def test_9_27_a_restore_does_not_reopen_the_source(source, command, target_url, 
     assert not accepts_work(f"sqlite:///{tmp_path}/archive.db")
 
 
+@pytest.mark.slow
 def test_9_27_undo_reopens_the_source_and_discards_the_id(source, command, target_url):
     move(command.url, target_url)
     for verb in ("status", "list"):
@@ -149,6 +152,7 @@ def test_9_27_undo_reopens_the_source_and_discards_the_id(source, command, targe
     assert move(command.url, target_url).rows["tasks"] == 3
 
 
+@pytest.mark.slow
 def test_9_27_undo_during_the_copy_fails_the_move(source, command, new_database):
     target_url = new_database()
 
@@ -161,6 +165,7 @@ def test_9_27_undo_during_the_copy_fails_the_move(source, command, new_database)
     assert (accepts_work(command.url), accepts_work(target_url)) == (True, False)
 
 
+@pytest.mark.slow
 def test_9_26_an_unfinished_move_takes_no_other_target(source, database_url, target_url, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         move(database_url, target_url, report=stop_at("Finishing"))
@@ -176,6 +181,7 @@ def test_9_26_an_unfinished_move_takes_no_other_target(source, database_url, tar
         move(database_url, target_url)
 
 
+@pytest.mark.slow
 def test_9_26_a_second_run_that_is_overtaken_reports_the_move_as_done(source, database_url, target_url):
     def overtake(line):
         if line.startswith("Preparing"):

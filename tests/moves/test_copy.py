@@ -82,6 +82,7 @@ def test_9_25_an_application_goes_on_where_it_was(database_url, target_url):
     assert effects == dict.fromkeys(["first", "last", "at once", "delayed", "published"], 1)
 
 
+@pytest.mark.slow
 def test_9_25_awkward_values_arrive_unchanged(database_url, target_url):
     text = "tab\t line\n\r \\N \\. % ? ' \" é 😀"
     with Queue.open(database_url, principal="me", clock=ManualClock(1_790_000_000.123456789)) as queue:
@@ -93,6 +94,7 @@ def test_9_25_awkward_values_arrive_unchanged(database_url, target_url):
     assert rows_of(target_url) == rows_of(database_url)
 
 
+@pytest.mark.slow
 def test_9_25_within_one_database_and_beside_your_tables(database_url, backend, caplog):
     execute(database_url, "CREATE TABLE orders (id integer)")
     with Queue.open(database_url, principal="me") as queue:
@@ -150,6 +152,7 @@ def test_9_25_the_source_must_be_idle(database_url, target_url, obstacle, appear
         queue.send("default", {})
 
 
+@pytest.mark.slow
 def test_9_25_an_expired_lease_moves_along(database_url, target_url):
     with Queue.open(database_url, principal="me", lease_seconds=0.001, backoff=0) as queue:
         queue.send("default", {})
@@ -160,6 +163,7 @@ def test_9_25_an_expired_lease_moves_along(database_url, target_url):
         assert queue.claim("next").fence == claim.fence + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "error", "remedy"),
     [
@@ -191,6 +195,7 @@ def test_9_25_the_source_must_be_current(database_url, tmp_path):
     assert not (tmp_path / "target.db").exists()
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_25_the_command_shows_counts_but_no_password(command, target_url, caplog):
     command.send('{"message_id": "m", "deadline": 4e9, "payload": {}}')

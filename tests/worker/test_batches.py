@@ -202,6 +202,7 @@ def test_4_42_postponed_applies_to_all_tasks_at_once(queue, way):
     assert (len(calls), set(column(queue, "state")), set(column(queue, "attempts"))) == (1, {"pending"}, {0})
 
 
+@pytest.mark.slow
 @plain
 def test_4_42_one_item_that_is_always_postponed_does_not_hold_the_others(queue, way):
     def refuse(numbers):
@@ -368,6 +369,7 @@ def test_4_42_a_task_that_is_cancelled_while_it_waits_for_its_call_never_runs(qu
     assert calls == [[0], [1, 3]]
 
 
+@pytest.mark.slow
 @only_postgresql
 @plain
 def test_4_42_a_key_that_a_sender_has_locked_does_not_repeat_a_call(shop, engine):

@@ -94,6 +94,7 @@ def test_9_30_a_thread_that_ends_after_the_stop_is_in_the_file_too(app, database
     assert in_copy(database_url, tmp_path) == ["done"]
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_30_an_open_read_of_this_process_gets_a_warning(app, database_url, caplog):
     export = app.task(lambda: None, name="export")
@@ -104,6 +105,7 @@ def test_9_30_an_open_read_of_this_process_gets_a_warning(app, database_url, cap
     assert "remain in its -wal file" in caplog.text
 
 
+@pytest.mark.slow
 @only_linux
 @only_sqlite
 def test_9_30_another_process_with_the_file_open_is_no_reason_to_warn(app, database_url, caplog):
@@ -115,6 +117,7 @@ def test_9_30_another_process_with_the_file_open_is_no_reason_to_warn(app, datab
     assert caplog.text == ""
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("verb", ["work", "serve"])
 def test_9_30_the_commands_leave_a_complete_file_while_the_application_is_connected(command, tmp_path, verb):
@@ -173,6 +176,7 @@ def test_4_39_async_sessions_on_an_unprepared_engine_get_a_warning(database_url,
     assert ("prepare_engine" in caplog.text) != is_prepared
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGTERM that a process could handle.")
 def test_4_39_in_an_event_loop_the_advice_about_sigterm_lets_async_tasks_finish(app, database_url):
@@ -184,6 +188,7 @@ def test_4_39_in_an_event_loop_the_advice_about_sigterm_lets_async_tasks_finish(
     assert [task.state for task in app.get_queue().tasks()] == ["done"]
 
 
+@pytest.mark.slow
 def test_4_39_a_stop_with_release_gives_back_the_tasks_of_running_threads(app):
     began = threading.Semaphore(0)
     may_end = threading.Event()

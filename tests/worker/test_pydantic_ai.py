@@ -475,6 +475,7 @@ def test_11_35_a_kill_at_any_step_repeats_only_the_call_in_flight(database_url, 
         assert log.read_text().splitlines() == expected
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_fifty_turns_store_one_small_step_for_each_call(shop, ai):
     agent = with_tools(ai, ai.agent(*[("mail", {})] * 48, ("approve", {})))

@@ -138,6 +138,7 @@ def test_11_36_a_crash_of_the_process_and_a_timeout_through_the_service_count(sh
     assert unknown(shop) == [timed_out, crashed]
 
 
+@pytest.mark.slow
 def test_11_36_many_calls_are_listed_and_closed_together(shop, clock, command):
     def fails(_, task):
         return task.call("code", {}, max_attempts=1)
@@ -187,6 +188,7 @@ def test_11_36_closing_a_request_closes_its_own_calls_and_no_others(shop, clock,
     assert unknown(shop) == list(before.values())
 
 
+@pytest.mark.slow
 def test_11_36_the_page_lists_and_dismisses_a_call(shop, clock, api):  # noqa: F811
     _, call = call_of(shop)
     raising(TimeoutError)(shop, clock)
