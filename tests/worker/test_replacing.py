@@ -149,6 +149,7 @@ def test_4_14_a_stuck_function_is_killed_although_a_result_waits_for_its_lock(co
     mail = queue.send("mail", PLAIN, key="ann").task_id
     order = queue.send("default", {"recovery:function": "order"}, max_attempts=1).task_id
     command.start("work", "--app", "shop:app", "--grace", 0.1)
+    wait_for(lambda: queue.task(order).fence)  # The limit below excludes the start, which is slow under Wine.
     assert queue.wait(order, 40).reason == "timed out after 2 s"
     assert queue.wait(mail, 60).state == "done"
 

@@ -13,8 +13,6 @@ from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.service import Api
 
-FORK = multiprocessing.get_context("fork")
-
 
 @on_sqlite
 def test_a_worker_fires_when_it_starts_and_follows_a_manual_clock(open_queue, clock):
@@ -53,7 +51,7 @@ class SharedClock(ManualClock):
 
     def __init__(self, now):
         super().__init__()
-        self.shared = FORK.RawValue("d", now)
+        self.shared = multiprocessing.RawValue("d", now)
 
     @property
     def now(self):
@@ -73,7 +71,8 @@ def test_each_time_gives_one_task_under_kills_while_the_clocks_change(database_u
         queue.add_schedule(name, cron, Message("default", {}), zone="Europe/Berlin", overlap=True)
 
     def start():
-        process = FORK.Process(target=lambda: Worker(Queue.open(database_url, clock=clock), lambda _: None).run())
+        context = multiprocessing.get_context("fork")
+        process = context.Process(target=lambda: Worker(Queue.open(database_url, clock=clock), lambda _: None).run())
         process.start()
         return process
 
