@@ -162,7 +162,7 @@ def line(message_id: str, **changes: Any) -> str:
 
 
 def unpack_release(commit: str, folder: Path) -> None:
-    """Put the code of an earlier release into a folder. Python prefers it to today's when it runs there."""
+    """Put the code of an earlier release into a folder. Commands started there then run that release."""
     if IS_WINDOWS:
         pytest.skip("Releases before 0.8.0 do not run on Windows.")
     archive = subprocess.check_output(["git", "archive", commit, "recovery", "migrations"], cwd=ROOT)
