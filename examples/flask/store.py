@@ -16,7 +16,8 @@ class Order(db.Model):
 
 @jobs.task(session=True, reply_to=None)
 def reward(session, order_id: int) -> None:
-    session.get_one(Order, order_id).points += 10  # The worker commits this with the end of the task.
+    # The database does the addition, and the worker commits it with the end of the task.
+    session.get_one(Order, order_id).points = Order.points + 10
 
 
 def create_app() -> Flask:

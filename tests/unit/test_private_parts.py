@@ -186,3 +186,13 @@ def test_await_only():
 def test_waiting_in_c():
     assert not inspect.isfunction(psycopg.waiting.wait_c)
     assert psycopg.waiting.wait is psycopg.waiting.wait_c
+
+
+def test_for_update():
+    engine = sa.create_engine("sqlite://")
+    query = sa.select(sa.literal(1))
+    with engine.connect() as connection:
+        assert internals.has_for_update(connection.execute(query.with_for_update()).context)
+        assert not internals.has_for_update(connection.execute(query).context)
+        assert not internals.has_for_update(connection.execute(sa.text("SELECT 1")).context)
+    engine.dispose()

@@ -11,10 +11,13 @@ from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn
+from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
+from sqlalchemy.sql import visitors
 
 _own_listeners: Final[list[Callable[..., None]]] = []
+_is_for_update: Final[WeakKeyDictionary[sa.Compiled, bool]] = WeakKeyDictionary()
 
 
 def expire_pool(connection: sa.Connection) -> None:
@@ -71,6 +74,19 @@ def has_savepoint_listener(connection: sa.Connection) -> bool:
     """Return whether the connection has a listener for the events of savepoints, or True if that is unknown."""
     events = getattr(connection, "dispatch", None)
     return any(getattr(events, name, True) for name in ("savepoint", "release_savepoint", "rollback_savepoint"))
+
+
+def has_for_update(context: Any) -> bool:
+    """Return whether the statement of an execution context, or one of its subqueries, uses `with_for_update`."""
+    # There is deliberately no fallback: a lock that was silently skipped would lose updates.
+    compiled = None if context is None else context.compiled
+    if compiled is None or compiled.compile_state is None:
+        return False
+    if compiled not in _is_for_update:
+        parts = visitors.iterate(compiled.compile_state.statement)
+        queries = (part for part in parts if isinstance(part, sa.GenerativeSelect))
+        _is_for_update[compiled] = any(query._for_update_arg is not None for query in queries)
+    return _is_for_update[compiled]
 
 
 def listen_to_all_statements(listener: Callable[..., None]) -> None:

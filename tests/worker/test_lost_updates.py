@@ -1,0 +1,45 @@
+"""The worker warns when a function with a session may lose an update (clauses 4.26 and 9.4)."""
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import prepare_engine
+from recovery.storage.log import warn_once
+from tests.plugins.databases import only_sqlite
+from tests.worker.shop import Point, plain
+from tests.worker.shop import shop as shop
+
+
+@pytest.fixture(autouse=True)
+def forget_warnings():
+    warn_once.cache_clear()
+
+
+def test_9_4_a_lock_that_sqlite_ignores_causes_one_warning(shop, backend, caplog):
+    @shop.task()
+    def reward(session):
+        session.get(Point, 1, with_for_update=True)
+
+    assert [shop.run(reward.message()).state for _ in range(2)] == ["done", "done"]
+    assert caplog.text.count("prepare_engine(engine, for_update=True)") == (backend == "sqlite")
+
+
+@plain
+@only_sqlite
+@pytest.mark.parametrize("lock", ["option", "write", "send", "listener"])
+def test_9_4_a_session_with_the_write_lock_causes_no_warning(shop, caplog, lock):
+    engine = prepare_engine(sa.create_engine(shop.engine.url, poolclass=sa.NullPool), for_update=lock == "option")
+    if lock == "listener":
+        sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
+    shop.app.session.configure(bind=engine)
+
+    @shop.task()
+    def reward(session):
+        if lock == "write":
+            session.execute(sa.delete(Point))
+        if lock == "send":
+            shop.queue.on(session).send("mail", {}, key="7")
+        session.get(Point, 1, with_for_update=True)
+
+    assert shop.run(reward.message()).state == "done"
+    assert not caplog.text
