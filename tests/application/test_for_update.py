@@ -132,7 +132,7 @@ def test_9_4_slots_processes_and_requests_that_lock_a_row_lose_no_update(engine,
     prepare_engine(engine, for_update=True)
     queue = Queue(engine, principal="shop")
     (command.folder / "jobs.py").write_text(JOBS.format(url=database_url))
-    worker = command.start("work", "--app", "jobs:app", "--slots", "4", "--processes", "2")
+    worker = command.start("work", "--app", "jobs:app", "--slots", "4", "--concurrency", "2")
     wait_for(lambda: len(queue.workers()) == 2)
     for _ in range(100):
         with orm.Session(engine) as session, session.begin():

@@ -3,11 +3,13 @@
 import pytest
 import sqlalchemy as sa
 
-from recovery import prepare_engine
+from recovery import App, InvalidEnvelope, Misconfigured, prepare_engine
 from recovery.storage.log import warn_once
 from tests.plugins.databases import only_sqlite
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
+
+sqlmodel = pytest.importorskip("sqlmodel")
 
 
 @pytest.fixture(autouse=True)
@@ -43,3 +45,37 @@ def test_9_4_a_session_with_the_write_lock_causes_no_warning(shop, caplog, lock)
 
     assert shop.run(reward.message()).state == "done"
     assert not caplog.text
+
+
+class Bill(sqlmodel.SQLModel, table=True):
+    id: int = sqlmodel.Field(primary_key=True)
+    state: str = "new"
+
+
+@plain
+@pytest.mark.parametrize(
+    ("actions", "warnings"), [("", 0), ("change", 1), ("change merge", 0), ("merge change", 1), ("change add", 0)]
+)
+def test_4_26_a_change_to_a_copy_of_a_row_causes_one_warning(shop, caplog, actions, warnings):
+    Bill.__table__.create(shop.engine)
+
+    @shop.task()
+    def confirm(session, bills: list[Bill]):
+        for action in actions.split():
+            if action == "change":
+                bills[0].state = "confirmed"
+            else:
+                getattr(session, action)(bills[0])
+
+    assert [shop.run(confirm.message([Bill(id=number)])).state for number in (1, 2)] == ["done", "done"]
+    assert caplog.text.count("class Bill") == caplog.text.count("Pass the id") == warnings
+
+
+@pytest.mark.parametrize(("annotation", "row"), [(Point, Point()), (int, Point()), (object, [Point()]), (int, Bill())])
+def test_4_20_the_refusal_of_a_row_says_to_pass_its_id(annotation, row):
+    @App().task
+    def confirm(order: annotation):
+        pass
+
+    with pytest.raises((InvalidEnvelope, Misconfigured), match="Pass the id"):
+        confirm.message(row)

@@ -18,8 +18,9 @@ from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get
 from recovery.errors import Misconfigured
 from recovery.model.encoding.aliases import has_aliases, with_input_names
 from recovery.model.encoding.canonical import canonical_json
-from recovery.model.encoding.comparison import field_names, first_difference
+from recovery.model.encoding.comparison import field_names, first_difference, is_mapped
 
+PASS_THE_ID: Final = "Pass the id of the row instead, and load it in the function."
 PROBLEMS_MAX: Final = 10
 _UNPACK_REMEDY: Final = (
     ". Unpack needs a TypedDict whose keys are valid parameter names, and whose types are imported at module level."
@@ -264,9 +265,9 @@ def _new_adapter(annotation: Any) -> Any:
     except (pydantic.PydanticUserError, NameError) as error:
         if "freezegun" in sys.modules and (adapter := _adapter_with_dates(annotation)) is not None:
             return adapter
-        raise Misconfigured(
-            f"JSON cannot be converted to {name}. Use a pydantic model, a dataclass or an id."
-        ) from error
+        has_rows = any(map(is_mapped, (annotation, *get_args(annotation))))
+        remedy = PASS_THE_ID if has_rows else "Use a pydantic model, a dataclass or an id."
+        raise Misconfigured(f"JSON cannot be converted to {name}. {remedy}") from error
     return adapter
 
 

@@ -89,6 +89,27 @@ def field_names(value: Any) -> list[str] | None:
     return list(declared) if isinstance(declared, dict) else None
 
 
+def is_mapped(kind: object) -> bool:
+    """Return whether SQLAlchemy's ORM maps a class, without importing the ORM."""
+    return hasattr(kind, "_sa_class_manager")
+
+
+def mapped_objects(value: Any) -> list[Any]:
+    """Return the ORM objects in a value, including those inside its containers, models and dataclasses."""
+    seen: dict[int, Any] = {}
+    waiting = [value]
+    while waiting:
+        part = waiting.pop()
+        if part is None or isinstance(part, str | int | float) or id(part) in seen:
+            continue
+        seen[id(part)] = part
+        if isinstance(part, dict | list | tuple | set):
+            waiting += part.values() if isinstance(part, dict) else part
+        else:
+            waiting += [getattr(part, "__dict__", {}).get(name) for name in field_names(part) or ()]
+    return [part for part in seen.values() if hasattr(part, "_sa_instance_state")]
+
+
 def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
     """Pair each item of a container with its counterpart after a JSON round trip: `("[0]", sent[0], arrived[0])`.
 

@@ -19,7 +19,7 @@ from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.annotations import lost_field, serialize_by_class
-from recovery.model.encoding.comparison import field_names
+from recovery.model.encoding.comparison import field_names, mapped_objects
 from recovery.model.encoding.sets import with_sorted_sets
 from recovery.model.messages import Envelope, Message
 
@@ -64,8 +64,8 @@ class Conversion:
         if levels < 0 or self._values_left < 0:
             return value
         if hasattr(type(value), "__pydantic_serializer__"):
-            if "sqlmodel" in sys.modules:
-                self._load_rows(value, set())
+            for row in mapped_objects(value) if "sqlmodel" in sys.modules else ():
+                self._load_row(row)
             return with_sorted_sets(self._dumped(value), value)
         if is_model(value):
             self._load_row(value)
@@ -81,21 +81,6 @@ class Conversion:
 
     def _form(self, value: Any) -> Any:
         return _json_form(value)
-
-    def _load_rows(self, value: Any, seen: set[int]) -> None:
-        """Reload the expired attributes of all SQLAlchemy rows inside a model, so that pydantic does not omit them."""
-        if id(value) in seen:
-            return
-        if (names := field_names(value)) is not None:
-            self._load_row(value)
-            members = [getattr(value, "__dict__", {}).get(name) for name in names]
-        elif isinstance(value, dict | list | tuple):
-            members = list(value.values() if isinstance(value, dict) else value)
-        else:
-            return
-        seen.add(id(value))
-        for member in members:
-            self._load_rows(member, seen)
 
     def _load_row(self, model: Any) -> None:
         """Reload the attributes that SQLAlchemy has expired on a row, so that the row can be serialized.

@@ -72,10 +72,11 @@ class MergedCall(Attempt):
     def add_cost(self, usd: float) -> None:
         self._members[0].add_cost(usd)
 
-    def watch_items(self, items: list[Any]) -> None:
-        """Remember the order of the list that the function receives."""
-        self._items = items
-        self._items_before = list(items)
+    def notice_arguments(self, args: list[Any], kwargs: dict[str, Any]) -> None:
+        """Also remember the order of the list that the function receives."""
+        super().notice_arguments(args, kwargs)
+        self._items = args[0] if args else kwargs[str(self.callee.list_name)]
+        self._items_before = list(self._items)
 
     def divide_result(self, result: Any, ending_of: Callable[[Attempt, Any], Ending]) -> None:
         """Give each task its part of the function's result, in `results`. Raises InvalidEnvelope."""

@@ -1,4 +1,4 @@
-"""Detects lost writes, where a task function changes an ORM object after closing its session.
+"""Detects lost writes, where a task function changes an ORM object that is in no session.
 
 See contract clause 4.26.
 """
@@ -11,6 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
+
+from recovery.model.encoding.comparison import mapped_objects
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState
@@ -26,6 +28,17 @@ class DetachedObjects:
         self._states: dict[InstanceState[Any], weakref.ref[Any]] = {}
         self._accepted: dict[InstanceState[Any], tuple[object, list[object]]] = {}
         """Each object whose changes should not be reported as lost, with a snapshot of those changes."""
+        self._arguments: list[Any] = []
+
+    def add_arguments(self, arguments: object) -> None:
+        """Start tracking the ORM objects among a function's arguments. They are copies, and belong to no session."""
+        self._arguments = mapped_objects(arguments)
+        self.add(self._arguments)
+
+    def changed_argument_class(self) -> str | None:
+        """Return the class name of such an argument with unsaved changes, or None if there is none."""
+        states = map(sa.inspect, self._arguments)
+        return next((state.class_.__name__ for state in states if state.transient and self._is_changed(state)), None)
 
     def add(self, instances: Iterable[object]) -> None:
         """Start tracking the objects of a session that is about to be closed."""
@@ -72,9 +85,10 @@ class DetachedObjects:
             self._accepted[state] = instance, _changes_of(state)
 
     def _has_lost_change(self, state: InstanceState[Any]) -> bool:
-        if not state.modified or not state.detached or state.was_deleted:
-            return False
-        return state not in self._accepted or self._accepted[state][1] != _changes_of(state)
+        return state.detached and not state.was_deleted and self._is_changed(state)
+
+    def _is_changed(self, state: InstanceState[Any]) -> bool:
+        return state.modified and (state not in self._accepted or self._accepted[state][1] != _changes_of(state))
 
     def _forget_if_unchanged(self, state: InstanceState[Any], _reference: object) -> None:
         if not state.modified:
