@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from recovery.compat.deprecation import deprecated, warn
 from recovery.compat.settings import Kind
 from recovery.errors import Fenced, InvalidEnvelope
 from recovery.model.encoding.canonical import REPLY_PREFIX
-from recovery.model.inputs.finishes import CheckedFinish, checked_finish
-from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Settlement, Verdict
+from recovery.model.messages import Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
-from recovery.repositories import AsyncOutboxRepository, AsyncTaskRepository, OutboxRepository, TaskRepository
+from recovery.repositories import AsyncOutboxRepository, OutboxRepository
 from recovery.repositories.sql.awaiting import awaited
 from recovery.repositories.sql.delivery.replies import ReplySql
 from recovery.repositories.sql.method_arguments import limited
 from recovery.repositories.sql.public import UnitRunner
-from recovery.repositories.sql.tasks.claims import ClaimSql
-from recovery.repositories.sql.tasks.finishing import EndingSql, report_finish
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.callers.savepoints import Savepoints
 from recovery.storage.transactions import Transactions, Work
@@ -46,23 +43,6 @@ class FormerQuiet:
 class FormerMethods(FormerRun, FormerQuiet):
     """A mixin that adds the deprecated methods to the queue classes. Each method runs in one transaction."""
 
-    @deprecated("Use finish() and claim(), or finish_batch() and claim_batch().")
-    def finish_and_claim(
-        self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
-    ) -> Claim | None:
-        units: UnitRunner = self._units
-        item = CheckedFinish(*checked_finish(claim, result, units.settings.result_bytes_max))
-
-        def finish_and_claim(unit: Unit) -> Claim | None:
-            (verdict,) = EndingSql(unit).finish([item])
-            if verdict.error is not None:
-                raise verdict.error
-            return next(iter(ClaimSql(unit).claim_batch(claim.owner, 1, queues)), None)
-
-        next_claim = units.write(finish_and_claim)
-        report_finish(claim)
-        return next_claim
-
     @deprecated("Use claim_reply().")
     def claim_reply_batch(self: Any, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
         units: UnitRunner = self._units
@@ -86,15 +66,10 @@ class FormerMethods(FormerRun, FormerQuiet):
 
 
 def attach_to_repositories() -> None:
-    """Add deprecated methods, such as `finish_and_claim`, to the repositories of tasks and replies."""
-    owners = {
-        "finish_and_claim": (TaskRepository, AsyncTaskRepository),
-        "claim_reply_batch": (OutboxRepository, AsyncOutboxRepository),
-        "settle_batch": (OutboxRepository, AsyncOutboxRepository),
-    }
-    for name, (repository, async_repository) in owners.items():
-        setattr(repository, name, getattr(FormerMethods, name))
-        setattr(async_repository, name, awaited(getattr(FormerMethods, name)))
+    """Add the deprecated batch methods to the repositories of replies."""
+    for name in ("claim_reply_batch", "settle_batch"):
+        setattr(OutboxRepository, name, getattr(FormerMethods, name))
+        setattr(AsyncOutboxRepository, name, awaited(getattr(FormerMethods, name)))
 
 
 def _reply_id(item: Settlement) -> str:

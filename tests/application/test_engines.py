@@ -152,6 +152,7 @@ def test_9_4_every_kind_of_statement(open_queue, engine):
         with pytest.raises(Fenced):
             inside.finish(a, 2)
         inside.finish_batch([(b, "é"), (c, None)])
+        assert inside.finish_and_claim(c, None, ["empty"]) is None
         inside.fail(d, "no")
         inside.release(e)
         inside.cancel(f.task_id)

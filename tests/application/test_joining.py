@@ -108,6 +108,7 @@ def test_9_4_the_methods_on_an_async_connection(run):
             with pytest.raises(Fenced):
                 await inside.finish(a, 2)
             await inside.finish_batch([(b, "é"), (c, None)])
+            assert await inside.finish_and_claim(c, None, ["empty"]) is None
             await inside.fail(d, "no")
             await inside.release(e)
             await inside.cancel(f.task_id)

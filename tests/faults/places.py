@@ -83,6 +83,7 @@ METHODS: dict[str, Callable[[Place], object]] = {
     "claim": lambda place: place.queue.claim("v"),
     "renew": lambda place: place.queue.renew(place.first),
     "finish": lambda place: place.queue.finish(place.first, "result"),
+    "finish_and_claim": lambda place: place.queue.finish_and_claim(place.first, "result"),
     "finish_batch": lambda place: place.queue.finish_batch([(place.first, 1), (place.second, 2)]),
     "fail": lambda place: place.queue.fail(place.first, "no", retryable=False),
     "release": lambda place: place.queue.release(place.first),

@@ -211,6 +211,7 @@ def send(measure, queue, name):
 
 def work(measure, queue, clock):
     claim = measure("claim", queue.claim, "w", ["a"])
+    claim = measure("finish_and_claim", queue.finish_and_claim, claim, 1, ["a"])
     measure("checkpoint", queue.checkpoint, claim, 1)
     measure("steps", queue.runtime.steps, claim)
     measure("finish", queue.finish, measure("resume", queue.resume, measure("renew", queue.renew, claim)), 1)

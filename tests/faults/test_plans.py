@@ -35,7 +35,7 @@ def call_everything(queue, name):
     for number in range(8):
         queue.receive(envelope(f"{name} {number}"), AUTH)
         queue.receive(envelope(f"{name} {number}"), AUTH)
-    queue.finish(queue.renew(queue.claim("w")), 1)
+    queue.finish(queue.renew(queue.finish_and_claim(queue.claim("w"), 1)), 1)
     queue.fail(queue.claim("w"), "no")
     queue.release(queue.resume(queue.claim("w")))
     queue.cancel(queue.claim("w").task_id)

@@ -8,6 +8,7 @@ import logging
 import signal
 import threading
 from dataclasses import replace
+from statistics import median
 
 import pytest
 import sqlalchemy as sa
@@ -22,6 +23,7 @@ from recovery import (
     PayloadCollision,
     Queue,
     StatementFailed,
+    TaskRepository,
     migrate,
     open_engine,
     prepare_engine,
@@ -101,6 +103,25 @@ def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
         for name in usual_calls(queue):
             counts[name], before = relay.round_trips - before, relay.round_trips
     assert counts == dict.fromkeys(counts, 2)
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_9_17_the_loop_of_a_repository_has_five_round_trips(database_url):
+    """BEGIN, the savepoint, one statement, the release and COMMIT. That holds before and after bookmarks begin."""
+    with relaying(Tables(database_url)) as relay, Queue.open(database_url, principal="me") as queue:
+        engine = sa.create_engine(relay.url.replace("postgresql:", "postgresql+psycopg:"))
+        queue.send_all([Message("default", {})] * 250)
+        claim = queue.claim("w")
+        counts = []
+        while claim:
+            before = relay.round_trips
+            with engine.begin() as connection:
+                claim = TaskRepository(connection).finish_and_claim(claim, 1)
+            counts.append(relay.round_trips - before)
+        engine.dispose()
+    assert median(counts[:50]) == median(counts[-50:]) == 5
+    assert sum(counts) <= 6 * 250  # This includes connecting, and preparing the statements.
 
 
 @pytest.mark.slow

@@ -51,6 +51,7 @@ class History:
         """Make one call, and return its name, its answer and the rows of all tables."""
         weights = {self.send: 12, self.claim: 4, self.finish: 3, self.finish_batch: 2, self.exchange: 6, self.wait: 1}
         weights |= {self.call: 1, self.cancel: 0.5, self.pause: 0.5, self.damage: 0.3, self.spend: 0.3}
+        weights |= {self.finish_and_claim: 3}
         (call,) = self.random.choices(list(weights), list(weights.values()))
         try:
             answer = call()
@@ -100,6 +101,12 @@ class History:
     def finish(self):
         for claim in self.take(1):
             self.queue.finish(claim, self.random.choice(RESULTS), **self.sometimes(then=[[Message("b", {})]]))
+
+    def finish_and_claim(self):
+        queues = self.random.choice(QUEUES)
+        claims = [self.queue.finish_and_claim(claim, self.random.choice(RESULTS), queues) for claim in self.take(1)]
+        self.claims += filter(None, claims)
+        return claims
 
     def finish_batch(self):
         return self.queue.finish_batch([(claim, self.random.choice(RESULTS)) for claim in self.take(5)])

@@ -80,6 +80,7 @@ ENDS = {
 }
 SECONDS = {
     "finish": (lambda queue, claim: queue.finish(claim, 1), Fenced),
+    "finish_and_claim": (lambda queue, claim: queue.finish_and_claim(claim, 1), Fenced),
     "finish_batch": (lambda queue, claim: [type(one.error) for one in queue.finish_batch([(claim, 1)])], [Fenced]),
     "renew": (lambda queue, claim: queue.renew(claim), Fenced),
     "resume": (lambda queue, claim: queue.resume(claim), Fenced),

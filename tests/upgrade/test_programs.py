@@ -26,17 +26,10 @@ def deprecated(replacement):
     assert replacement in str(warnings[0].message)
 
 
-def test_finish_and_claim_is_one_transaction(queue, unchanged):
-    queue.receive_all([envelope(name) for name in "abc"], AUTH)
-    first = queue.claim("w")
-    with deprecated("finish() and claim()"):
-        with unchanged(), pytest.raises(InvalidEnvelope):
-            queue.finish_and_claim(first, 1, "not a list")
-        second = queue.finish_and_claim(first, 1)
-        with unchanged(), pytest.raises(Fenced) as raised:
-            queue.finish_and_claim(first, 2)
-        assert raised.value.why == "the task is done"
-    assert (second.message_id, second.owner, queue.task(first.task_id).result) == ("b", "w", 1)
+def test_finish_and_claim_takes_settle(queue):
+    queue.receive_all([envelope(name) for name in "ab"], AUTH)
+    with deprecated("Leave it out"):
+        assert queue.finish_and_claim(queue.claim("w"), 1, settle=False).message_id == "b"
 
 
 def test_batches_of_replies(queue):
