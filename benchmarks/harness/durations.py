@@ -8,8 +8,8 @@ from .databases import Database
 from .measure import Sizes
 
 ROUND_SECONDS = {
-    "contention": (60, 240),
-    "distant": (0, 120),
+    "contention": (75, 360),
+    "distant": (0, 180),
     "example": (20, 180),
     "fleet": (0, 300),
     "peers": (90, 180),

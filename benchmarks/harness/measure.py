@@ -24,7 +24,14 @@ TURNS = 5
 ROUNDS_MIN = 3
 """The spread of fewer rounds says too little about the noise."""
 COLUMNS = 80
-LABELS = {"loop": "Queue"}
+ONE_TRANSACTION = " (1 tx)"
+"""Ends the name of a loop that finishes a task and claims the next in one transaction."""
+LABELS = {
+    "loop": "Queue",
+    "real recovery work": "recovery work",
+    "real TaskRepository": "TaskRepository",
+    f"real TaskRepository{ONE_TRANSACTION}": f"TaskRepository{ONE_TRANSACTION}",
+}
 """What people see instead of a name that programs rely on in the JSON."""
 
 R = TypeVar("R")
@@ -103,8 +110,19 @@ def _cpu_ticks() -> tuple[int, int]:
     return sum(core[3] + core[4] for core in ticks), sum(map(sum, ticks))
 
 
+class Noisy(float):
+    """A measured value of which a table shows only two significant digits."""
+
+
+def two_digits(value: float) -> float:
+    """Round to two significant digits, and to at most two decimals."""
+    return round(float(f"{value:.2g}"), 2)
+
+
 def cell(value: object) -> str:
     """A value as it stands in a table."""
+    if isinstance(value, Noisy):
+        return f"{two_digits(value):,.12g}"
     if isinstance(value, float):
         return f"{value:,.0f}" if value >= 100 or value.is_integer() else f"{value:.2f}"
     if value is None:

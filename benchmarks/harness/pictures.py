@@ -12,7 +12,7 @@ from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure, SubFigure
 
-from .measure import STAGES, Point, cell
+from .measure import ONE_TRANSACTION, STAGES, Point, cell, two_digits
 
 COLOURS = {"SQLite": "#d9762b", "PostgreSQL": "#2f6fb0", "PostgreSQL in a container": "#7fb0dc"}
 STAGE_COLOURS = ("#1f4e79", "#2f6fb0", "#5b8fc4", "#7a3f10", "#b3601f", "#d9762b")
@@ -49,6 +49,7 @@ CONTENTION = {
 CONTENTION_NOTE = (
     "Compare the dashed lines with each other: plain SQL claims one task at a time, and skips most of what a queue "
     "does.\nA claim of recovery work takes as many tasks as it has free slots, and also stores the last results."
+    "\n(1 tx): one transaction finishes a task and claims the next."
 )
 WORKER_COLOURS = {
     "loop": "#7fb0dc",
@@ -162,15 +163,23 @@ def _contention(figure: Figure, points: list[Point]) -> None:
 
 def _distant_row(part: SubFigure, points: list[Point]) -> None:
     distance_ms = median(point["round_trip_ms"] for point in points)
-    heading = f"{points[0]['database']}, {distance_ms:.1f} ms away, with handlers that wait 20 ms (both simulated)"
+    heading = f"{points[0]['database']}, {distance_ms:.0f} ms away, with handlers that wait 20 ms (both simulated)"
     part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
     rates, waits = part.subplots(1, 2, width_ratios=(2, 1))
-    lines = _grouped(points, "{worker}")
+    # Where a loop was measured both ways, show the one that works like `recovery work`.
+    rows = _grouped(points, "{worker}")
+    lines = {
+        cell(name).removesuffix(ONE_TRANSACTION): own
+        for name, own in rows.items()
+        if name + ONE_TRANSACTION not in rows
+    }
     _workers_panel(rates, lines, "tasks_per_second")
     _workers_panel(waits, lines, "lock_wait_percent")
     for axes in (rates, waits):
         axes.set_xlabel("workers, or slots of recovery work")
-    rates.legend([f"{name}: {cell(own[-1]['tasks_per_second'])}" for name, own in lines.items()], loc="upper left")
+    labels = [f"{name}: {two_digits(own[-1]['tasks_per_second']):,.0f}" for name, own in lines.items()]
+    title = "One transaction finishes and claims" if len(lines) < len(rows) else None
+    rates.legend(labels, loc="upper left", title=title, alignment="left")
 
 
 def _near_row(part: SubFigure, points: list[Point]) -> None:
@@ -189,8 +198,11 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
         shown = [point for point in own if column in point]
         positions = [counts.index(point["workers"]) for point in shown]
         style = "s--" if line.startswith("plain") else "o-"
-        colour = WORKER_COLOURS[own[0].get("worker", "loop")]
-        axes.plot(positions, [point[column] for point in shown], style, color=colour, label=line, markersize=4)
+        colour = WORKER_COLOURS[own[0].get("worker", "loop").removesuffix(ONE_TRANSACTION)]
+        markers: dict[str, Any] = {"markersize": 4}
+        if line.endswith(ONE_TRANSACTION):
+            markers = {"markersize": 6, "markerfacecolor": "white"}
+        axes.plot(positions, [point[column] for point in shown], style, color=colour, label=line, **markers)
     axes.set_title(CONTENTION[column], fontsize=10, fontweight="normal")
     axes.set_xticks(range(len(counts)), map(str, counts))
     axes.set(xlabel="workers", ylim=(-4, 100) if column.endswith("percent") else (0, 1.05 * axes.get_ylim()[1]))
@@ -200,6 +212,8 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
 
 def _contention_line(point: Point) -> str:
     worker = point.get("worker", "loop")
+    if worker == f"TaskRepository{ONE_TRANSACTION}":
+        return cell(worker)
     if worker in LOOPS:
         return cell(worker) + (", one task at a time" if point["batch"] == 1 else f", batches of {point['batch']}")
     return f"{worker} --slots {point['batch']}" if worker == "recovery work" else f"plain SQL: {worker}"

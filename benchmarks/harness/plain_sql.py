@@ -59,11 +59,16 @@ class PlainClaim:
     fence: int
     task_id: str
     payload: Any
+    owner: str
     tries: int
 
 
+def _claims(rows: Iterable[Any], owner: str, tries: int) -> list[PlainClaim]:
+    return [PlainClaim(number, fence, task_id, json.loads(text), owner, tries) for number, fence, task_id, text in rows]
+
+
 class PlainSql:
-    """The four methods of `Queue` that a loop calls, on one connection.
+    """The methods of `Queue` that a loop calls, on one connection.
 
     On PostgreSQL each statement commits by itself, unless `uses_transactions` puts it between BEGIN and COMMIT.
     """
@@ -73,6 +78,7 @@ class PlainSql:
         self._strategy = strategy
         self._is_sqlite = tables.folder is not None
         self._uses_transactions = uses_transactions or self._is_sqlite
+        self._is_in_transaction = False
         self._texts: dict[tuple[str, str, int], str] = {}
         self._begin = probes.as_lock_wait(self._run)
         self._engine = open_engine(tables.url)
@@ -92,7 +98,7 @@ class PlainSql:
             if not self._run(f"SELECT 1 {FIRST} LIMIT 1"):
                 return []
             tries += 1
-        return [PlainClaim(number, fence, task_id, json.loads(text), tries) for number, fence, task_id, text in rows]
+        return _claims(rows, owner, tries)
 
     def _try_claim(self, owner: str, limit: int) -> list[Any]:
         values = {}
@@ -115,6 +121,12 @@ class PlainSql:
     def finish(self, claim: PlainClaim, result: Any) -> None:
         self.finish_batch([(claim, result)])
 
+    def finish_and_claim(self, claim: PlainClaim, result: Any, queues: Sequence[str]) -> PlainClaim | None:
+        with self._transaction():
+            self.finish(claim, result)
+            rows = self._try_claim(claim.owner, 1)
+        return next(iter(_claims(rows, claim.owner, 1)), None)
+
     def finish_batch(self, items: Iterable[tuple[PlainClaim, Any]]) -> None:
         """The tasks of one claim have the same fence here, and the same result."""
         claims, results = zip(*items, strict=True)
@@ -136,11 +148,13 @@ class PlainSql:
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
-        if not self._uses_transactions:
+        if self._is_in_transaction or not self._uses_transactions:
             yield
             return
         self._begin("BEGIN IMMEDIATE" if self._is_sqlite else "BEGIN")
+        self._is_in_transaction = True
         yield
+        self._is_in_transaction = False
         self._run("COMMIT")
 
     def _run(self, template: str, chosen: str = "", limit: int = 1, **values: Any) -> list[Any]:

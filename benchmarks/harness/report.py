@@ -18,10 +18,12 @@ from pathlib import Path
 import recovery
 
 from .databases import Database
-from .measure import COLUMNS, Point, cell, medians, medians_with_spread, percentile_ms
+from .measure import COLUMNS, ONE_TRANSACTION, Noisy, Point, cell, medians, medians_with_spread, percentile_ms
 
 SYNCS = 50
 GAP = "  "
+CONTENTION = ("contention", "distant")
+"""The scenarios whose reports begin with a summary, and round their figures."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,36 @@ class Section:
     def rows(self) -> list[Point]:
         """The medians of the rounds."""
         return (medians_with_spread if "spread_percent" in self.terminal_columns else medians)(self.points)
+
+
+def rounded(scenario: str, rows: list[Point]) -> list[Point]:
+    """The rows as a table shows them. Rounds of contention differ by a tenth or more, so a third digit is noise."""
+    if scenario not in CONTENTION:
+        return rows
+    return [{column: _rounded(column, value) for column, value in row.items()} for row in rows]
+
+
+def _rounded(column: str, value: object) -> object:
+    if not isinstance(value, float):
+        return value
+    return Noisy(round(value) if column.endswith("percent") else value)
+
+
+def _summary(section: Section) -> tuple[str, list[Point]]:
+    """A caption, and the rates on the first database, with a column for each number of workers."""
+    database = section.points[0]["database"]
+    is_distant = section.name == "distant"
+    lines: dict[str, Point] = {}
+    for row in section.rows:
+        if row["database"] == database:
+            name = cell(row["worker"]) + ("" if is_distant or row["batch"] == 1 else f", batch {row['batch']}")
+            column = "1_worker" if row["workers"] == 1 else f"{row['workers']}_workers"
+            lines.setdefault(name, {"worker": name})[column] = Noisy(row["tasks_per_second"])
+    caption = (
+        f"Tasks per second on {database}, with {'a simulated distance' if is_distant else 'no added delay'}. "
+        f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction.'
+    )
+    return caption, [lines[name] for name in sorted(lines, key=str.lower)]
 
 
 def prepare_folder(folder: Path) -> None:
@@ -57,13 +89,17 @@ def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion:
     if openings:
         document["other_scenarios"] = {section.name: section.points for section in openings}
     (folder / f"{main.name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    parts = [f"# {title(main.name)}", conclusion if openings else ""]
-    for section in sections:
-        parts += [section.description.strip(), "" if openings else conclusion, table(section.rows)]
+    image = picture(folder, main.name, [row for section in sections for row in section.rows]).strip()
+    heading = f"# {title(main.name)}"
+    if main.name in CONTENTION:
+        caption, lines = _summary(sections[0])
+        parts = [heading, caption, table(lines), conclusion, image]
+        for section in sections:
+            parts += [section.description.strip(), table(rounded(section.name, section.rows))]
+    else:
+        parts = [image, heading, main.description.strip(), conclusion, table(main.rows)]
     page = "\n\n".join(filter(None, [*parts, conditions])) + "\n"
-    rows = [row for section in sections for row in section.rows]
-    image = picture(folder, main.name, rows)
-    (folder / f"{main.name}.md").write_text(image + page, encoding="utf-8")
+    (folder / f"{main.name}.md").write_text(page, encoding="utf-8")
     for section in openings if image else ():
         picture(folder, section.name, section.rows)
 
@@ -96,9 +132,12 @@ def table(points: Sequence[Point]) -> str:
 def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> str:
     """The report for a terminal of 80 columns."""
     parts = [title(sections[-1].name)]
+    if sections[0].name in CONTENTION:
+        caption, lines = _summary(sections[0])
+        parts += [_wrapped(caption), *_narrow_tables(lines)]
     for section in sections:
         parts += map(_wrapped, section.description.split("\n\n"))
-        rows = [_with_figures(row, section.terminal_columns) for row in section.rows]
+        rows = [_with_figures(row, section.terminal_columns) for row in rounded(section.name, section.rows)]
         for database in dict.fromkeys(row["database"] for row in rows):
             parts += [f"{database}:", *_narrow_tables([row for row in rows if row["database"] == database])]
     return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"

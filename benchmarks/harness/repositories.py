@@ -38,6 +38,11 @@ class RepositoryClient:
         with self._engine.begin() as connection:
             TaskRepository(connection, self._settings).finish(claim, result)
 
+    def finish_and_claim(self, claim: Claim, result: Any, queues: Sequence[str]) -> Claim | None:
+        """Finish one task, and claim the next."""
+        with self._engine.begin() as connection:
+            return TaskRepository(connection, self._settings).finish_and_claim(claim, result, queues)
+
     def finish_batch(self, items: Iterable[tuple[Claim, Any]]) -> None:
         """Finish several tasks."""
         with self._engine.begin() as connection:

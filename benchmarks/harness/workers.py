@@ -15,7 +15,7 @@ from functools import cache, partial
 from multiprocessing import forkserver
 from statistics import fmean
 from threading import Barrier, BrokenBarrierError
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from recovery import Busy, Fenced, Queue
 from recovery.cli.commands.evaluation.children import child_environment
@@ -72,6 +72,8 @@ class Plan:
     uses_transactions: bool = False
     """Whether plain SQL sends BEGIN and COMMIT on PostgreSQL too."""
     uses_repository: bool = False
+    combines: bool = False
+    """Whether a loop of single tasks calls `finish_and_claim`."""
 
 
 @dataclass(frozen=True)
@@ -177,7 +179,7 @@ def _call(function: Callable[..., list[R]]) -> list[R]:
 def _work(number: int, barrier: Barrier, tables: Tables, plan: Plan) -> list[list[Step]]:
     handler_seconds = handlers.WAIT_SECONDS if plan.handler == "wait" else 0.0
     own, *others = (
-        drain(queue, f"worker-{number}-{thread}", plan.batch, plan.queues, handler_seconds)
+        drain(queue, f"worker-{number}-{thread}", plan.batch, plan.queues, handler_seconds, combines=plan.combines)
         for thread, queue in enumerate(_opened(tables, plan))
     )
     barrier.wait(START_SECONDS_MAX)
@@ -187,32 +189,59 @@ def _work(number: int, barrier: Barrier, tables: Tables, plan: Plan) -> list[lis
 
 
 def drain(
-    queue: Client, owner: str, batch: int, queues: Sequence[str] = Plan.queues, handler_seconds: float = 0.0
+    queue: Client,
+    owner: str,
+    batch: int,
+    queues: Sequence[str] = Plan.queues,
+    handler_seconds: float = 0.0,
+    *,
+    combines: bool = False,
 ) -> Iterator[Step]:
-    """Claim and finish until nothing is left. One empty answer can mean that other workers hold locks just now."""
+    """Claim and finish until nothing is left. One empty answer can mean that other workers hold locks just now.
+
+    With `combines`, one call ends a step and begins the next, and its time counts for both.
+    """
     empty_answers = 0
+    answer = None
     while empty_answers < EMPTY_ANSWERS_MAX:
-        started, waited = time.monotonic(), probes.lock_seconds()
-        claims = _patiently(_claim, queue, owner, batch, queues)
-        claimed = time.monotonic()
+        claiming = answer if answer and combines else _patiently(_claim, queue, owner, batch, queues)
+        claims = claiming.claims
         if not claims:
             empty_answers += 1
+            answer = None
             continue
-        tries, empty_answers = empty_answers + getattr(claims[0], "tries", 1), 0
+        tries = empty_answers + getattr(claims[0], "tries", 1)
+        empty_answers = 0
         if handler_seconds:
             time.sleep(handler_seconds)
-        _patiently(_finish, queue, claims, batch)
+        if combines:
+            answer = _patiently(_finish_and_claim, queue, claims[0], queues)
+        else:
+            answer = _patiently(_finish, queue, claims, batch)
         task_ids = tuple(claim.task_id for claim in claims)
-        yield Step(started, claimed, time.monotonic(), task_ids, tries, probes.lock_seconds() - waited)
+        lock_seconds = claiming.lock_seconds + answer.lock_seconds
+        yield Step(claiming.started, claiming.ended, answer.ended, task_ids, tries, lock_seconds)
 
 
-def _patiently(call: Callable[..., R], *arguments: object) -> R:
-    """Call again as long as the database is busy."""
+class _Answer(NamedTuple):
+    """The claims that a call returned, if any, and its times."""
+
+    claims: Sequence[Any]
+    started: float
+    ended: float
+    lock_seconds: float
+
+
+def _patiently(call: Callable[..., Sequence[Any] | None], *arguments: object) -> _Answer:
+    """Call again as long as the database is busy, and time all tries together."""
+    started = time.monotonic()
+    waited = probes.lock_seconds()
     while True:
         try:
-            return call(*arguments)
+            claims = call(*arguments)
         except Busy:
             continue
+        return _Answer(claims or (), started, time.monotonic(), probes.lock_seconds() - waited)
 
 
 def _claim(queue: Client, owner: str, batch: int, queues: Sequence[str]) -> Sequence[Any]:
@@ -229,6 +258,14 @@ def _finish(queue: Client, claims: Sequence[Any], batch: int) -> None:
         return
     with contextlib.suppress(Fenced):
         queue.finish(claims[0], RESULT)
+
+
+def _finish_and_claim(queue: Client, claim: Any, queues: Sequence[str]) -> Sequence[Any]:
+    try:
+        next_claim = queue.finish_and_claim(claim, RESULT, queues)
+    except Fenced:  # `check` reports it.
+        return []
+    return [] if next_claim is None else [next_claim]
 
 
 def check(queue: Queue, task_ids: set[str], claimed: Iterable[str], done_before: tuple[int, int] = (0, 0)) -> None:

@@ -67,7 +67,7 @@ def round_trips(kind: str, tables: Tables, plan: Plan) -> dict[str, float]:
         if kind == LOOP:
             with tables.queue() as queue, closing(open_client(replace(tables, url=relay.url), plan)) as client:
                 store(queue, uncounted + counted, unique_name())
-                steps = drain(client, "counted", plan.batch, plan.queues)
+                steps = drain(client, "counted", plan.batch, plan.queues, combines=plan.combines)
                 list(islice(steps, WARM_UP_CLAIMS))
                 before = relay.round_trips
                 list(islice(steps, COUNTED_CLAIMS))

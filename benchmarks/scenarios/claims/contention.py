@@ -3,7 +3,8 @@
 `Queue` and `TaskRepository` are loops over their `claim` and `finish`. The repository runs on an ordinary SQLAlchemy
 engine, with a transaction for each call. `recovery work` is the real worker: its batch is its slots, and each of its
 claims also stores results. The other rows are ways to claim in plain SQL, as in the scenario `strategies`. They skip
-most of what a queue does, so compare them with each other.
+most of what a queue does, so compare them with each other. Rows with "(1 tx)" finish a task and claim the next in one
+transaction. On PostgreSQL, the other plain rows use autocommit.
 
 Lock wait is a share of the time in transactions. Empty claims are those that got no task although one was waiting. The
 warm-up is not timed. The run fails if a task was lost or claimed twice.
@@ -15,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from ...harness.databases import Database
-from ...harness.measure import Point, Sizes, cell, say
+from ...harness.measure import ONE_TRANSACTION, Point, Sizes, cell, say
 from ...harness.plain_sql import strategies_of
 from ...harness.workers import LOOP, REPOSITORY, WORK, Plan
 from .competing import compete, round_trips
@@ -36,11 +37,16 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     rows += [(WORK, slots, min(slots, 2)) for slots in sizes.slots]
     rows += [(strategy, 1, SINGLE_SCALE) for strategy in strategies_of(database)]
     rows += [(REPOSITORY, batch, scale) for worker, batch, scale in rows if worker == LOOP]
-    for worker, batch, scale in rows:
+    if 1 in sizes.batches:
+        rows += [(worker + ONE_TRANSACTION, 1, SINGLE_SCALE) for worker in (strategies_of(database)[0], REPOSITORY)]
+    for name, batch, scale in rows:
+        worker = name.removesuffix(ONE_TRANSACTION)
         kind = WORK if worker == WORK else LOOP
         strategy = worker if worker in strategies_of(database) else None
         plan = Plan(1, batch, sizes.threads if kind == LOOP else 1, sizes.payload_bytes, times_claims=True)
         plan = replace(plan, strategy=strategy, uses_repository=worker == REPOSITORY)
+        if name.endswith(ONE_TRANSACTION):
+            plan = replace(plan, combines=True, uses_transactions=True)
         tasks = max(2, round(sizes.tasks * scale))
         counted = {}
         if not database.is_sqlite and strategy is None:
@@ -49,5 +55,5 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         for processes in sizes.processes:
             figures = compete(database, kind, replace(plan, processes=processes), tasks, sizes.seconds) | counted
             workers, rate = processes * plan.threads, figures["tasks_per_second"]
-            say(f"{database.name}, {workers} x {cell(worker)}, batch {batch}: {rate:,.0f} tasks/s")
-            yield {"database": database.name, "worker": worker, "workers": workers, "batch": batch, **figures}
+            say(f"{database.name}, {workers} x {cell(name)}, batch {batch}: {rate:,.0f} tasks/s")
+            yield {"database": database.name, "worker": name, "workers": workers, "batch": batch, **figures}

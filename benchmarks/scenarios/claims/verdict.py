@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from statistics import median
 
-from ...harness.measure import ROUNDS_MIN, Point, spread
+from ...harness.measure import ROUNDS_MIN, Point, spread, two_digits
 from ...harness.workers import WORK
-from .distant import REAL, SKIPPING, STRATEGIES, WAITING, is_fair, judged_count, round_trips_ms
+from .distant import JUDGED, REAL, SKIPPING, WAITING, is_fair, judged_count, round_trips_ms
 
 NOTHING_LOST = "No task was lost or claimed twice"
 
 
 def conclusion(points: Sequence[Point]) -> str:
     """Judge the rounds of the first distant database, or else those of SQLite."""
-    distant = [point for point in points if point["worker"] in STRATEGIES]
+    distant = [point for point in points if point["worker"] in JUDGED]
     judge = _judge_distant if distant else _judge_sqlite
     judged = distant or points
     return judge([point for point in judged if point["database"] == judged[0]["database"]])
@@ -44,7 +44,7 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
     fewest = min(point["workers"] for point in real)
     most = max(point["workers"] for point in real)
     rates = _rates(real, workers=most)
-    speed = f"finished {median(rates):,.0f} tasks a second"
+    speed = f"finished {two_digits(median(rates)):,.0f} tasks a second"
     if fewest < most:
         speed = _compare(rates, _rates(real, workers=fewest), f"with {fewest}")
     waiting_percent = median(point["lock_wait_percent"] for point in real if point["workers"] == most)
@@ -58,7 +58,7 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
 def _compare(rates: Sequence[float], other_rates: Sequence[float], other: str) -> str:
     """Say how the rates relate to the others. A difference is real only if it is larger than the spread of both."""
     ratio = median(rates) / median(other_rates)
-    factor = f"{ratio:.1f}" if ratio >= 2 else f"{ratio:.2f}"
+    factor = f"{ratio:.1f}" if ratio >= 1.1 else f"{ratio:.2f}"
     rounds = min(len(rates), len(other_rates))
     if rounds < ROUNDS_MIN:
         return (
