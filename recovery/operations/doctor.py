@@ -54,9 +54,12 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     """Run all diagnostic checks, and yield a finding for each problem. The database is not modified."""
     from recovery.operations.attention import overview  # Few programs need the reports, so load them late.
 
-    if (departure := marks.read(connection, settings.tables).departure) is not None:
-        yield _moved_away(departure)
+    moves = marks.read(connection, settings.tables)
+    if moves.departure is not None:
+        yield _moved_away(moves.departure)
         return  # The other findings would be about tasks that are elsewhere now.
+    if moves.awaited_source is not None:
+        yield _not_arrived(moves.awaited_source)
     missing = missing_columns(connection, settings.tables)
     if repair := sql_to_move_misplaced_tables(connection, settings.tables):
         yield Finding("error" if missing else "warning", SPLIT, repair)
@@ -102,6 +105,15 @@ def _moved_away(departure: marks.Departure) -> Finding:
         f"`recovery move` closed this queue for writing on {departure.time} UTC. Its target is {departure.target}. "
         f"{remedy} To use this database again instead, run:",
         suggested("move", undo=True),
+    )
+
+
+def _not_arrived(source: str) -> Finding:
+    return Finding(
+        "error",
+        f"A move to this database is unfinished, and the tasks are still in {source}. Send nothing here yet. To give "
+        "up the move, run `recovery move --undo` with the --url of the database that you want to use. Otherwise:",
+        "Run the same move again, unless it is still running.",
     )
 
 

@@ -1,7 +1,8 @@
 """Move a queue to another database, in an order that never leaves two copies that accept work (clause 9.26).
 
-The source is closed first, with a random id. The target then gets all rows and that id in one transaction. So after a
-crash, the two databases show how far the move has come, and running it again finishes it.
+The target is marked as unfinished, and the source is closed with a random id. One transaction then gives the target all
+rows and that id, and removes its mark. So after a crash, the two databases show how far the move has come, and running
+it again finishes it.
 """
 
 from __future__ import annotations
@@ -188,7 +189,14 @@ class _Move:
                 target.read(self._check_target)
             self.report("Preparing the target's tables.")
             create_for_move(target.url, target.tables)
-            target.read(self._check_target)
+            target.write(self._mark_target, locks_tables=False)
+
+    def _mark_target(self, connection: sa.Connection) -> None:
+        self._check_target(connection)
+        departure = self.source.marks().departure
+        # Another run of the same command may have finished meanwhile.
+        if departure is None or departure.move_id != marks.read(connection, self.target.tables).arrival_id:
+            marks.write_awaited_source(connection, self.target.tables, self.source.describe())
 
     def _check_target(self, connection: sa.Connection) -> None:
         tables = self.target.tables

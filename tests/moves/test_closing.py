@@ -232,11 +232,14 @@ def test_9_26_a_move_is_killed_at_each_commit(new_database, moment):
         code = exit_code(fork(lambda: killed_move(source_url, target_url, commit_number)))  # noqa: B023
         was_live = accepts_work(target_url)
         assert not (accepts_work(source_url) and was_live)
+        if not accepts_work(source_url):
+            with Queue.open(target_url) as target:
+                assert any("unfinished" in finding.sentence for finding in target.doctor()) != was_live
         assert move(source_url, target_url).was_done == was_live
         assert (rows_of(target_url), accepts_work(source_url)) == (before, False)
         if code == 0:
             break
-    assert commit_number == 4  # The target's tables, the closing, the copy, and the record that it is done.
+    assert commit_number == 5  # The target's tables, its mark, the closing, the copy, and the record that it is done.
 
 
 @pytest.mark.parametrize(

@@ -53,6 +53,11 @@ class Marks:
     departure: Departure | None = None
     arrival_id: str | None = None
     arrived_rows: Mapping[str, int] | None = None
+    awaited_source: str | None = None
+    """Describes the source of an unfinished move to these tables, without its password.
+
+    Release 0.8.0 ignores this key, and drops it when it finishes the move. A new field of `Departure` would crash it.
+    """
 
 
 def read(connection: sa.Connection, tables: Tables) -> Marks:
@@ -67,7 +72,7 @@ def read(connection: sa.Connection, tables: Tables) -> Marks:
         return Marks()
     fields = json.loads(bytes.fromhex(match[1]))
     departure = fields["departure"] and Departure(**fields["departure"])
-    return Marks(departure, fields["arrival_id"], fields["arrived_rows"])
+    return Marks(departure, fields["arrival_id"], fields["arrived_rows"], fields.get("awaited_source"))
 
 
 def write(connection: sa.Connection, tables: Tables, marks: Marks) -> None:
@@ -86,6 +91,11 @@ def write(connection: sa.Connection, tables: Tables, marks: Marks) -> None:
 def write_departure(connection: sa.Connection, tables: Tables, departure: Departure | None) -> None:
     """Replace the record of the move that has closed the tables."""
     write(connection, tables, replace(read(connection, tables), departure=departure))
+
+
+def write_awaited_source(connection: sa.Connection, tables: Tables, source: str | None) -> None:
+    """Mark the tables as the target of an unfinished move, or remove that mark with None."""
+    write(connection, tables, replace(read(connection, tables), awaited_source=source))
 
 
 def close(connection: sa.Connection, tables: Tables, departure: Departure) -> None:

@@ -60,7 +60,7 @@ def doctor(
         raise typer.BadParameter("Specify the code with either --app or --handler. --queue needs one of them.")
     try:
         with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
-            if (app or handler) and not _has_moved(queue):
+            if (app or handler) and not _tasks_are_elsewhere(queue):
                 findings = list(_rehearsal_findings(queue, app, handler, queues))
             else:
                 findings = queue.doctor()
@@ -75,9 +75,9 @@ def doctor(
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))
 
 
-def _has_moved(queue: Queue) -> bool:
+def _tasks_are_elsewhere(queue: Queue) -> bool:
     stored = database_runtime(queue).read(lambda connection: marks.read(connection, queue.settings.tables))
-    return stored.departure is not None
+    return stored.departure is not None or stored.awaited_source is not None
 
 
 def _rehearsal_findings(

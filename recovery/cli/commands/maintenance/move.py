@@ -18,6 +18,7 @@ from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import print_error, wrapped
 from recovery.model.suggestions import suggested
 from recovery.operations.move import departure_of, target_settings
+from recovery.storage.moves import marks
 from recovery.storage.moves.queue_tables import QueueTables
 from recovery.storage.settings import Settings, is_service
 
@@ -83,17 +84,24 @@ def _explaining_interruption(database: Database) -> Iterator[None]:
 
 
 def _undo(database: Database, *, yes: bool, as_json: bool) -> None:
-    with closing(QueueTables(database.url, Settings(table_prefix=database.table_prefix))) as source:
-        departure = source.marks().departure
-        if departure is None:
-            database.open().close()  # This raises an error if the options name no queue.
-        else:
+    with closing(QueueTables(database.url, Settings(table_prefix=database.table_prefix))) as queue_tables:
+        moves = queue_tables.marks()
+        if (departure := moves.departure) is not None:
             warning = (
                 f"This reopens the source as it was on {departure.time} UTC. Whatever has run in {departure.target} "
                 "since then would run again, and what was sent there stays there. Stop all programs that use it first."
             )
             print(wrapped(warning), file=sys.stderr)
             ask_to_continue(yes=yes)
-            source.reopen()
-    outcome = "No move has closed this queue." if departure is None else "The source is open for writing again."
+            queue_tables.reopen()
+            outcome = "The source is open for writing again."
+        elif moves.awaited_source is not None:
+            warning = f"This is the move's target. The tasks stay in {moves.awaited_source}, which is not reopened."
+            print(wrapped(warning), file=sys.stderr)
+            ask_to_continue(yes=yes)
+            queue_tables.write(lambda connection: marks.write_awaited_source(connection, queue_tables.tables, None))
+            outcome = "This database is no longer marked as the target of a move."
+        else:
+            database.open().close()  # This raises an error if the options name no queue.
+            outcome = "No move has closed this queue."
     print(json.dumps({"reopened": departure is not None}) if as_json else outcome)
