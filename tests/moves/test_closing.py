@@ -305,3 +305,15 @@ def test_9_27_a_forgotten_sender_and_worker_fail_visibly(
         assert ended.code != 0
         assert ("has moved" if release == "this" else "statement") in " ".join((ended.out + ended.err).split())
     assert not (forgotten.folder / "ran").exists()
+
+
+@pytest.mark.slow
+def test_9_27_an_app_that_writes_at_import_is_told_to_use_the_url(command, target_url):
+    (command.folder / "limited.py").write_text(
+        "import recovery\napp = recovery.App(principal='me')\napp.get_queue().limit('default', rate='600/minute')\n"
+    )
+    assert "backups" in command.run("move", "--to", target_url).out
+    for arguments in (["doctor"], ["move", "--to", target_url], ["move", "--undo"]):
+        refused = command.end(command.start(*arguments, "--app", "limited:app"))
+        assert "--url instead of --app" in " ".join((refused.out + refused.err).split())
+    assert "open for writing again" in command.run("move", "--undo", "--url", command.url).out

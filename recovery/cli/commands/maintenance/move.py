@@ -69,7 +69,7 @@ def move(
             if count or name == "tasks":
                 print(f"{count:>13,}  {name}")
         print("The source is closed for writing. Your own tables were not moved.")
-        print("Move those too, change the URL in your programs, and check the result with:")
+        print("Move those too, and change the URL in your programs and backups. Then run:")
         print(target.command("doctor"))
 
 
