@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from recovery.errors import Misconfigured
 from recovery.storage import backends
 from recovery.storage.callers.execution_options import without_schema_map
-from recovery.storage.database import is_unreadable, stored_revision
+from recovery.storage.database import is_unreadable, stored_revision, warn_of_lost_revision
 from recovery.storage.log import logger, warn_once
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import VERSION, Tables
@@ -98,6 +98,7 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
     stored = stored_revision(migration.connection, tables)
     with without_schema_map(migration.connection):
         stored = stored or stored_revision(migration.connection, tables)
+        warn_of_lost_revision(migration.connection, tables)
     # A developer's database may be ahead of the scripts, after `recovery migrate` or after a script was deleted.
     reached = min(stored or "", in_scripts)
     # Each call comes last, because an application statement that waits for a lock while recovery's tables are locked

@@ -22,6 +22,7 @@ from alembic.script import Script, ScriptDirectory
 
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.backends.postgresql import migrations as postgresql_migrations
+from recovery.storage.database import explain_lost_revision
 from recovery.storage.moves import marks
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.upgrades import release_905cba8
@@ -122,6 +123,8 @@ def run(
 ) -> None:
     """Prepare the database for an upgrade, and then apply the pending Alembic revisions."""
     connection = None if migration.as_sql else migration.connection
+    if connection is not None and (problem := explain_lost_revision(connection, tables)):
+        raise Misconfigured(problem)
     if migration.dialect.name == "postgresql":
         if start is None:
             _create_schema(migration, connection, tables)
