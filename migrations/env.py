@@ -22,7 +22,7 @@ from recovery.storage.backends import backend_of_url, parse_url
 from recovery.storage.backends.postgresql.migrations import exclusively
 from recovery.storage.migrate import has_discard_argument, tables_for, upgrade
 from recovery.storage.settings import url_in_environment, url_or_default
-from recovery.storage.upgrades import revisions
+from recovery.storage.upgrades import alembic_internals, revisions
 from recovery.storage.upgrades.downgrade_checks import BASE, DowngradeRefused
 from recovery.storage.urls import without_secrets
 
@@ -38,11 +38,12 @@ metadata = schema.tables(tables.prefix).metadata  # Without a schema: `exclusive
 def run(connection: sa.Connection | None) -> bool:
     """Run Alembic's command in the transaction that is open, or print its statements. Return whether it upgrades."""
     migration = context.get_context()
-    if migration.opts["fn"].__name__ == "downgrade":
+    command = alembic_internals.command_name(migration)
+    if command == "downgrade":
         downgrade(migration, connection)
         return False
     # Commands such as `alembic current` come here too, and must change nothing.
-    if migration.opts["fn"].__name__ != "upgrade":
+    if command != "upgrade":
         context.run_migrations()
         return False
     start = revisions.start_of(connection, tables, migration.get_current_revision())
@@ -52,10 +53,10 @@ def run(connection: sa.Connection | None) -> bool:
 
 def downgrade(migration: MigrationContext, connection: sa.Connection | None) -> None:
     """Run Alembic's downgrade with the checks and locks of `recovery migrate --down-to`."""
-    if not (steps := migration.opts["fn"](migration.get_current_heads(), migration)):
+    if not (undone := alembic_internals.planned_scripts(migration)):
         return
-    start = revisions.start_of(connection, tables, steps[0].revision.revision)
-    target = steps[-1].revision.down_revision or BASE
+    start = revisions.start_of(connection, tables, undone[0].revision)
+    target = str(undone[-1].down_revision or BASE)
     discard = has_discard_argument(migration)
     try:
         revisions.run_downgrade(migration, context.script, tables, str(start), target, discard=discard)

@@ -16,6 +16,7 @@ EXTRAS = PROJECT["optional-dependencies"]
 CORE = ("tests/contract", "tests/faults/test_growth.py", "tests/upgrade/test_released.py", "tests/cli/test_database.py")
 ALEMBIC = (
     "tests/application/test_autogenerate.py",
+    "tests/unit/test_alembic_internals.py",
     "tests/upgrade/test_connections.py",
     "tests/upgrade/test_traffic.py",
 )

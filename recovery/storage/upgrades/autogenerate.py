@@ -18,7 +18,7 @@ from recovery.storage.log import logger, warn_once
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings
-from recovery.storage.upgrades import release_905cba8
+from recovery.storage.upgrades import alembic_internals, release_905cba8
 from recovery.storage.upgrades.downgrade_checks import BASE
 
 if TYPE_CHECKING:
@@ -69,36 +69,30 @@ def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -
     migration = _running_context()
     if migration is None:
         raise Misconfigured("Call alembic_autogenerate in env.py, after context.configure(…).")
-    if migration.as_sql or migration.connection is None:
+    if alembic_internals.is_offline(migration) or migration.bind is None:
         return
-    tables = tables_for(backends.backend_of(migration.connection), schema, table_prefix)
-    opts = migration.opts
+    tables = tables_for(backends.backend_of(migration.bind), schema, table_prefix)
+    opts = alembic_internals.options_of(migration)
     opts["include_name"] = alembic_filter(table_prefix, schema=schema, include_name=opts.get("include_name"))
-    command = opts.get("revision_context")
-    if command is None or not command.command_args["autogenerate"]:
-        return
-    own_hook = opts.get("process_revision_directives")
 
-    def add_call(context: MigrationContext, revision: Any, directives: list[Any]) -> None:
+    def add_call(context: MigrationContext, directives: list[Any]) -> None:
         _refuse_same_names(context, tables)
         if directives:
             _add_call(context, tables, directives[-1], {"schema": schema, "table_prefix": table_prefix or None})
-        if own_hook is not None:  # The application's hook runs last, because it may discard an empty revision.
-            own_hook(context, revision, directives)
 
-    opts["process_revision_directives"] = add_call
+    alembic_internals.on_autogenerate(migration, add_call)
 
 
 def _add_call(migration: MigrationContext, tables: Tables, script: Any, arguments: dict[str, str | None]) -> None:
     from recovery.storage.upgrades.alembic_operation import MigrateRecoveryTables
 
-    assert migration.connection is not None
+    assert migration.bind is not None
     in_scripts = _highest_revision_in_scripts(migration, tables)
     # The application reaches the tables through its schema_translate_map, but an upgrade creates them without it.
-    stored = stored_revision(migration.connection, tables)
-    with without_schema_map(migration.connection):
-        stored = stored or stored_revision(migration.connection, tables)
-        warn_of_lost_revision(migration.connection, tables)
+    stored = stored_revision(migration.bind, tables)
+    with without_schema_map(migration.bind):
+        stored = stored or stored_revision(migration.bind, tables)
+        warn_of_lost_revision(migration.bind, tables)
     # A developer's database may be ahead of the scripts, after `recovery migrate` or after a script was deleted.
     reached = min(stored or "", in_scripts)
     # Each call comes last, because an application statement that waits for a lock while recovery's tables are locked
@@ -106,11 +100,7 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
     if reached < VERSION:
         call = MigrateRecoveryTables("upgrade", VERSION, arguments | {"from_revision": reached or None})
         script.upgrade_ops_list[-1].ops.append(call)
-    if (
-        in_scripts
-        and in_scripts < VERSION
-        and not any(DROPS_TABLES.search(file.read_bytes()) for file in _files(migration))
-    ):
+    if in_scripts and in_scripts < VERSION and not any(DROPS_TABLES.search(file.read_bytes()) for file in _files()):
         warn_once(NO_DOWNGRADE)
     if in_scripts < VERSION:
         call = MigrateRecoveryTables("downgrade", in_scripts or BASE, arguments | {"from_revision": VERSION})
@@ -122,13 +112,15 @@ def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) ->
 
     For example, this is "0011" if the newest call is `alembic_upgrade("0011")`, and "" if there is no call.
     """
-    calls = (call for file in _files(migration) if file.suffix == ".py" for call in _upgrade_calls(file))
+    calls = (call for file in _files() if file.suffix == ".py" for call in _upgrade_calls(file))
     revisions = (_literal(call.get("revision")) for call in calls if _may_refer_to(call, tables, migration))
     return max((revision for revision in revisions if isinstance(revision, str)), default="")
 
 
-def _files(migration: MigrationContext) -> list[Path]:
-    return [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
+def _files() -> list[Path]:
+    from alembic import context
+
+    return [Path(script.path) for script in context.script.walk_revisions()] if context.script else []
 
 
 def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
@@ -143,12 +135,12 @@ def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
 
 def _may_refer_to(call: dict[str | None, ast.expr], tables: Tables, migration: MigrationContext) -> bool:
     """Return whether an `alembic_upgrade` call in a script could apply to the given schema and table prefix."""
-    assert migration.connection is not None
+    assert migration.bind is not None
     own = {"schema": tables.schema or "", "table_prefix": tables.prefix}
     defaults = own if None in call else {"schema": None, "table_prefix": ""}
     # An argument that is not a literal is assumed to match.
     where: dict[str, Any] = {name: _literal(call[name], own[name]) if name in call else defaults[name] for name in own}
-    meant = tables_for(backends.backend_of(migration.connection), **where)
+    meant = tables_for(backends.backend_of(migration.bind), **where)
     default = migration.dialect.default_schema_name
     return meant.prefix == tables.prefix and (meant.schema or default) == (tables.schema or default)
 
@@ -158,7 +150,7 @@ def _literal(node: ast.expr | None, otherwise: object = None) -> object:
 
 
 def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
-    target = migration.opts.get("target_metadata") or ()
+    target = alembic_internals.options_of(migration).get("target_metadata") or ()
     default = migration.dialect.default_schema_name
     for metadata in (target,) if isinstance(target, sa.MetaData) else target:
         for table in metadata.tables.values():
@@ -175,14 +167,14 @@ def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     if name not in tables.names() and not is_former:
         return False
     migration = _running_context()
-    if migration is None or migration.connection is None:
+    if migration is None or migration.bind is None:
         return not is_former and schema in (None, tables.schema)
     # A table with one of recovery's names belongs to the application if its schema has no version table.
-    if not sa.inspect(migration.connection).has_table(tables.version.name, schema):
+    if not sa.inspect(migration.bind).has_table(tables.version.name, schema):
         return False
     if name == tables.version.name:
-        _warn_if_newer(migration.connection, tables.version.name, schema)
-    return not is_former or release_905cba8.has_tables(migration.connection, tables.prefix)
+        _warn_if_newer(migration.bind, tables.version.name, schema)
+    return not is_former or release_905cba8.has_tables(migration.bind, tables.prefix)
 
 
 def _warn_if_newer(connection: sa.Connection, version_table: str, schema: str | None) -> None:

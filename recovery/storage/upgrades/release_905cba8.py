@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import sqlalchemy as sa
 
+from recovery.storage.upgrades import alembic_internals
+
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
 
@@ -129,7 +131,7 @@ def convert(
 
     run(*BEFORE[dialect], *SET_ASIDE)
     create_tables()
-    connection = None if context.as_sql else context.connection
+    connection = None if alembic_internals.is_offline(context) else context.bind
     for after, last in [(-1, NUMBER_MAX)] if connection is None else _batches(connection, f"{old}tasks", report):
         run(*FOR_EACH_BATCH, batch=f"t.arrival > {after} AND t.arrival <= {last}")
     report("Copying the history and the receipts, and dropping the old tables.")

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 from alembic.operations import Operations
-from alembic.runtime.migration import MigrationContext, MigrationStep, RevisionStep
+from alembic.runtime.migration import MigrationContext, RevisionStep
 from alembic.script import Script, ScriptDirectory
 
 from recovery.errors import Misconfigured, SchemaMismatch
@@ -25,7 +25,7 @@ from recovery.storage.backends.postgresql import migrations as postgresql_migrat
 from recovery.storage.database import explain_lost_revision
 from recovery.storage.moves import marks
 from recovery.storage.schema import VERSION, Tables
-from recovery.storage.upgrades import release_905cba8
+from recovery.storage.upgrades import alembic_internals, release_905cba8
 from recovery.storage.upgrades.downgrade_checks import (
     BASE,
     REBUILDS_TASKS,
@@ -35,7 +35,7 @@ from recovery.storage.upgrades.downgrade_checks import (
 )
 
 Report = Callable[[str], object]
-ALEMBIC_LOG: Final = logging.getLogger(MigrationContext.__module__)
+ALEMBIC_LOG: Final = logging.getLogger(alembic_internals.LOGGER_NAME)
 
 
 def options(tables: Tables) -> dict[str, Any]:
@@ -122,7 +122,7 @@ def run(
     report: Report,
 ) -> None:
     """Prepare the database for an upgrade, and then apply the pending Alembic revisions."""
-    connection = None if migration.as_sql else migration.connection
+    connection = None if alembic_internals.is_offline(migration) else migration.bind
     if connection is not None and (problem := explain_lost_revision(connection, tables)):
         raise Misconfigured(problem)
     if migration.dialect.name == "postgresql":
@@ -147,8 +147,8 @@ def run_downgrade(
     """Check that a downgrade is safe, and then undo the revisions after `target`. Raises DowngradeRefused."""
     if not (steps := _downgrade_steps(scripts, start, target)):
         return
-    connection = None if migration.as_sql else migration.connection
-    sql = _sql_of(tables, steps)
+    connection = None if alembic_internals.is_offline(migration) else migration.bind
+    sql = _sql_of(scripts, tables, steps)
     checks = DowngradeChecks(tables, start, target, sql)
     if connection is not None:
         checks.run(connection, discard=discard)  # A downgrade that is refused anyway should block nobody.
@@ -183,19 +183,19 @@ def _upgrade_locks(scripts: ScriptDirectory, tables: Tables, start: str, target:
     """Return the PostgreSQL lock mode for each table that the pending revisions modify."""
     if start == release_905cba8.REVISION:
         return dict.fromkeys(tables.names(), postgresql_migrations.EXCLUSIVE)
-    needed = _lock_modes(tables, _sql_of(tables, _upgrade_steps(scripts, start, target)))
+    needed = _lock_modes(tables, _sql_of(scripts, tables, _upgrade_steps(scripts, start, target)))
     # A later call in this transaction could not strengthen a lock, because workers that hold a weaker one are waiting
     # for this transaction by then. So use the mode that the remaining revisions would need.
-    eventual = _lock_modes(tables, _sql_of(tables, _upgrade_steps(scripts, start, VERSION)))
+    eventual = _lock_modes(tables, _sql_of(scripts, tables, _upgrade_steps(scripts, start, VERSION)))
     return {name: eventual[name] for name in needed}
 
 
-def _sql_of(tables: Tables, steps: list[RevisionStep]) -> str:
+def _sql_of(scripts: ScriptDirectory, tables: Tables, steps: list[RevisionStep]) -> str:
     """Return the SQL of some revisions for PostgreSQL. Reading it saves them from declaring what they change."""
     text = io.StringIO()
-    _inject_op([step.revision for step in steps], _context(tables, None, steps, dialect="postgresql", text=text))
+    _inject_op(scripts.walk_revisions(), _context(tables, None, steps, dialect="postgresql", text=text))
     for step in steps:
-        step.migration_fn()
+        alembic_internals.function_of(step)()
     return text.getvalue()
 
 
@@ -211,10 +211,10 @@ def _lock_modes(tables: Tables, sql: str) -> dict[str, str]:
 
 
 def _lock(migration: MigrationContext, modes: Mapping[str, str]) -> None:
-    if modes and migration.as_sql:
+    if modes and alembic_internals.is_offline(migration):
         migration.execute(postgresql_migrations.lock_tables(modes))
-    elif modes and migration.connection is not None:
-        postgresql_migrations.lock_naming_blockers(migration.connection, modes)
+    elif modes and migration.bind is not None:
+        postgresql_migrations.lock_naming_blockers(migration.bind, modes)
 
 
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
@@ -258,12 +258,12 @@ def _scripts_start(start: str | None) -> str | None:
 
 def _upgrade_steps(scripts: ScriptDirectory, start: str | None, target: str) -> list[RevisionStep]:
     pending = _between(scripts, _scripts_start(start), target)
-    return [MigrationStep.upgrade_from_script(scripts.revision_map, script) for script in reversed(pending)]
+    return [alembic_internals.step_of(scripts, script, is_upgrade=True) for script in reversed(pending)]
 
 
 def _downgrade_steps(scripts: ScriptDirectory, start: str, target: str) -> list[RevisionStep]:
     undone = _between(scripts, None if target == BASE else target, start)
-    return [MigrationStep.downgrade_from_script(scripts.revision_map, script) for script in undone]
+    return [alembic_internals.step_of(scripts, script, is_upgrade=False) for script in undone]
 
 
 def _between(scripts: ScriptDirectory, after: str | None, last: str) -> list[Script]:
@@ -284,9 +284,9 @@ def _context(
     **more: Any,
 ) -> MigrationContext:
     """Return an Alembic context for these steps. Without a connection, the context writes SQL instead of running it."""
-    opts = options(tables) | {"fn": lambda *_: steps} | more
+    opts = options(tables) | alembic_internals.options_to_run(steps, text) | more
     if connection is None:
-        opts |= {"as_sql": True, "literal_binds": True, "output_buffer": text, "starting_rev": _scripts_start(start)}
+        opts |= {"literal_binds": True, "starting_rev": _scripts_start(start)}
 
     with _alembic_silenced():
         return MigrationContext.configure(connection, dialect_name=dialect, opts=opts)
