@@ -20,6 +20,7 @@ from recovery import (
     Misconfigured,
     Permanent,
     Postponed,
+    Queue,
     TaskLogFilter,
     current_claim,
     handlers,
@@ -28,7 +29,7 @@ from recovery import (
 from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable, run_claimable_async, run_request, sent
 from recovery.worker import EmbeddedWorker, Worker
-from tests.plugins.commands import wait_for
+from tests.plugins.commands import PATIENCE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.shop import Point, plain
 from tests.worker.shop import shop as shop
@@ -367,6 +368,44 @@ def test_4_42_a_task_that_is_cancelled_while_it_waits_for_its_call_never_runs(qu
     task_ids = [queue.send(double.message([n], factor)).task_id for n, factor in enumerate(factors)]
     run_claimable(queue, way.app)
     assert calls == [[0], [1, 3]]
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_4_42_a_cancel_reaches_a_split_call_that_overlaps_a_claim(live_queue, engine):
+    """With a hundred slots, the worker splits one call while it is still claiming for another."""
+    app = App()
+    app.queue("default", slots=2)
+    calls = []
+    is_claiming = threading.Event()
+    has_raised = asyncio.Event()
+    is_split = threading.Event()
+
+    @sa.event.listens_for(engine, "commit")
+    def delay_second_claim(connection):
+        if calls and connection.exec_driver_sql("SELECT count(*) FROM tasks WHERE state = 'running'").scalar() == 6:
+            is_claiming.set()
+            is_split.wait(PATIENCE_SECONDS)
+
+    @app.handler("other", slots=100)
+    async def end_after_first_call(payload):
+        await has_raised.wait()
+
+    @app.task(batch=100)
+    async def index(numbers: list[int]):
+        calls.append(numbers)
+        if len(calls) == 1:
+            send_each(live_queue, index, [4])
+            wait_for(is_claiming.is_set)
+            live_queue.cancel(task_ids[2])
+            has_raised.set()
+            raise ValueError("too many")
+
+    live_queue.send("other", {})
+    task_ids = send_each(live_queue, index, range(4))
+    with Queue(engine, lease_seconds=600) as workers_queue:
+        Worker(workers_queue, app, report=lambda _: is_split.set()).run(drain=True)
+    assert sorted(calls[1:]) == [[0, 1], [3], [4]]
 
 
 @pytest.mark.slow

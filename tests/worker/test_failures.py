@@ -11,10 +11,13 @@ import sentry_sdk
 from sentry_sdk.transport import Transport
 
 from recovery import App, Backoff, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
+from recovery.handlers import should_stop
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_sqlite
+from tests.worker.test_defaults import running
 
 
 @pytest.fixture
@@ -317,6 +320,35 @@ def test_4_28_a_late_hook_is_interrupted_after_a_minute(shop, clock, slots):
     send_task_over_budget(shop, app)
     Worker(shop, app, slots=slots).run(drain=True)
     assert events == ["began"]
+
+
+def test_4_28_a_late_hook_frees_its_slot(shop, clock):
+    app = App()
+    alert = app.task(lambda: None, name="alert")
+    acks = []
+    app.on_failure(lambda error, claim: acks.append(shop.send(alert.message())))
+    send_task_over_budget(shop, app)
+    idle_until = clock.now + 5
+    with running(shop, app):
+        wait_for(lambda: clock.now >= idle_until)  # A worker advances the clock whenever it has nothing to do.
+    assert [shop.task(ack.task_id).state for ack in acks] == ["done"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("slots", [1, 2])
+def test_4_28_a_hook_does_not_inherit_the_timeout_of_its_handler(shop, clock, slots):
+    app = App()
+    seen = []
+    app.on_failure(lambda error, claim: seen.append((type(error), should_stop())))
+
+    @app.task(timeout_seconds=1, max_attempts=1)
+    def export():
+        clock.advance(1)
+        wait_for(should_stop)
+
+    shop.send(export.message())
+    Worker(shop, app, slots=slots).run(drain=True)
+    assert seen == [(TimeoutError, False)]
 
 
 def test_workers_leave_the_seeded_random_generator_of_a_handler_alone(database_url):

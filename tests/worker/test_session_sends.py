@@ -5,6 +5,7 @@ import multiprocessing
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
+from contextvars import copy_context
 
 import pytest
 import sqlalchemy as sa
@@ -150,6 +151,27 @@ def test_4_33_a_late_send_raises_if_its_attempt_has_failed(shop, fails, caplog):
     assert isinstance(background[0].exception(), Misconfigured) == fails
     assert ("was not stored" in caplog.text) == fails
     assert mails(shop.queue) == ([] if fails else ["ada"])
+
+
+@plain
+@pytest.mark.parametrize("obstacle", ["cancel", "error"])
+def test_4_33_a_late_send_raises_if_the_commit_has_failed(shop, open_queue, obstacle):
+    mail = mail_of(shop.app)
+    contexts = []
+
+    @shop.task(max_attempts=1, claim=True)
+    def confirm(session, claim):
+        contexts.append(copy_context())  # A background task would have this context.
+        if obstacle == "cancel":
+            open_queue().cancel(claim.task_id)
+        else:
+            sa.event.listen(session, "before_commit", lambda _: 1 / 0)
+
+    (task,) = run(shop, confirm.message())
+    assert task.state == ("cancelled" if obstacle == "cancel" else "failed")
+    with pytest.raises(Misconfigured, match="already been rolled back"):
+        contexts[0].run(mail.send, "ada")
+    assert mails(shop.queue) == []
 
 
 def test_4_33_hooks_send_after_a_failure(shop):

@@ -14,6 +14,7 @@ from recovery.worker import Worker
 from tests.plugins.commands import PATIENCE_SECONDS, SHORT_LEASE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.queues import AUTH, LEASE_SECONDS, envelope
+from tests.worker.test_defaults import running as running_worker
 
 
 def fill(queue, count, **options):
@@ -304,3 +305,67 @@ def test_4_12_one_slot_stores_a_locked_result_while_its_next_handler_runs(own_qu
     with engine.connect() as connection:
         drain(own_queue, handler)
     assert (own_queue.task(second).result, own_queue.task(second).attempts) == ("done", 1)
+
+
+@pytest.mark.parametrize("slots", [1, 2])
+def test_4_8_a_task_that_is_claimed_during_a_stop_does_not_begin(queue, slots):
+    (task_id,) = fill(queue, 1, max_attempts=1)
+    calls = []
+    worker = Worker(queue, lambda payload: calls.append(payload), slots=slots, on_claim=lambda _: worker.stop())
+    worker.run()
+    assert (calls, queue.task(task_id).state) == ([], "pending")
+    assert queue.claim("next").attempt == 1
+
+
+@pytest.mark.slow
+def test_4_12_a_freed_slot_does_not_wait_for_a_poll(queue):
+    """The key makes the tasks run in turn. With a poll after each, the last would begin after 20 seconds."""
+    fill(queue, 21, key="k")
+    has_reached_last = threading.Event()
+
+    async def handler(payload):
+        await asyncio.sleep(0.02)  # Meanwhile, the worker finds nothing to do.
+        if payload["n"] == 20:
+            has_reached_last.set()
+
+    with running_worker(queue, handler, slots=2):
+        assert has_reached_last.wait(10)
+
+
+@pytest.mark.slow
+def test_4_13_a_timeout_fires_after_an_idle_time(open_queue):
+    queue = open_queue(principal="shop", clock=None, lease_seconds=600)
+    task_id = queue.send("default", {}, delay=1, max_attempts=1).task_id
+
+    async def handler(payload):
+        await asyncio.sleep(10)  # Until it is cancelled.
+
+    drain(queue, handler, slots=2, timeout_seconds=0.1)
+    assert queue.task(task_id).reason == "timed out after 0.1 s"
+
+
+@pytest.mark.slow
+@only_postgresql
+def test_4_12_a_renewal_that_skips_a_locked_row_is_tried_again(queue, engine, clock):
+    locked_id, other_id = fill(queue, 2)
+    both = threading.Barrier(2, timeout=PATIENCE_SECONDS)
+
+    def renew_other_task():
+        now = clock.advance(LEASE_SECONDS * 0.4)
+        wait_for(lambda: queue.task(other_id).lease_until == now + LEASE_SECONDS)
+
+    def handler(payload, claim):
+        if claim.attempt > 1:
+            return False
+        both.wait()
+        if claim.task_id == locked_id:
+            with engine.begin() as connection:
+                queue.on(connection).checkpoint(claim, 1)
+                renew_other_task()
+            renew_other_task()
+            renew_other_task()
+        both.wait()
+        return queue.task(claim.task_id).lease_until > clock.now
+
+    drain(queue, handler, slots=2)
+    assert [(task.result, task.attempts) for task in queue.tasks()] == [(True, 1)] * 2
