@@ -24,10 +24,12 @@ TEST = re.compile(r"def (test_\w+)")
 FAILED = re.compile(r"^FAILED (\S+::\w+(?:\[.*?\](?= - |$))?)", re.MULTILINE)
 
 
-def modules_for(expression):
-    """The modules that can have tests for an expression of `-k`. Importing all takes longer than most faults do."""
-    words = set(re.findall(r"\w+", expression)) - {"and", "or", *BACKENDS}
-    modules = [module.relative_to(ROOT) for folder in FOLDERS for module in sorted((ROOT / folder).rglob("test_*.py"))]
+def modules_for(fault):
+    """The modules that can have the tests that a fault names. Importing all takes longer than most faults do."""
+    words = set(re.findall(r"\w+", fault.tests)) - {"and", "or", *BACKENDS}
+    # For other faults, a word such as 4_1 would select many slow tests of the worker.
+    folders = (*FOLDERS, "tests/worker") if fault.file.startswith(("worker/", "app/")) else FOLDERS
+    modules = [module.relative_to(ROOT) for folder in folders for module in sorted((ROOT / folder).rglob("test_*.py"))]
     return [
         module
         for module in (*modules, *map(Path, FILES))
@@ -67,7 +69,7 @@ def test_the_fault_is_noticed(tmp_path, postgres_server, fault):
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     changed = tmp_path / "recovery" / fault.file
     changed.write_text(changed.read_text().replace(fault.old, fault.new))
-    failed = failures(tmp_path, postgres_server, "-k", fault.tests, *modules_for(fault.tests))
+    failed = failures(tmp_path, postgres_server, "-k", fault.tests, *modules_for(fault))
     assert failed, "no test has noticed the fault"
     assert failures(tmp_path, postgres_server, *failed) == failed, "the test has failed by chance"
     assert passes_without_a_fault(postgres_server, *failed), "the test also fails without the fault"
