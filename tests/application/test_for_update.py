@@ -85,6 +85,17 @@ def test_9_4_a_query_for_update_locks_only_with_the_option(engine, name):
         assert not is_locked(engine)
 
 
+@only_sqlite
+def test_9_4_a_lock_is_found_at_the_bottom_of_many_subqueries(engine):
+    query = LOCKING
+    for _ in range(25):
+        inner = query.cte()
+        query = sa.select(inner.c.id).select_from(inner.join(Visit, Visit.id == inner.c.id))
+    with prepare_engine(engine, for_update=True).connect() as connection:
+        connection.execute(query).all()
+        assert is_locked(engine)
+
+
 def test_9_4_a_query_for_update_locks_a_file_that_has_no_queue(tmp_path):
     engine = prepare_engine(sa.create_engine(f"sqlite:///{tmp_path}/own.db"), for_update=True)
     Base.metadata.create_all(engine)

@@ -14,7 +14,6 @@ from typing import Any, Final, NoReturn
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
-from sqlalchemy.sql import visitors
 
 _own_listeners: Final[list[Callable[..., None]]] = []
 _is_for_update: Final[WeakKeyDictionary[sa.Compiled, bool]] = WeakKeyDictionary()
@@ -83,10 +82,21 @@ def has_for_update(context: Any) -> bool:
     if compiled is None or compiled.compile_state is None:
         return False
     if compiled not in _is_for_update:
-        parts = visitors.iterate(compiled.compile_state.statement)
-        queries = (part for part in parts if isinstance(part, sa.GenerativeSelect))
+        queries = (part for part in _parts(compiled.compile_state.statement) if isinstance(part, sa.GenerativeSelect))
         _is_for_update[compiled] = any(query._for_update_arg is not None for query in queries)
     return _is_for_update[compiled]
+
+
+def _parts(statement: Any) -> list[Any]:
+    """List each part of a statement once. `visitors.iterate` would take exponential time for a chain of CTEs."""
+    parts = [statement]
+    seen = set()
+    for part in parts:  # The list grows during the loop.
+        for child in part.get_children():
+            if id(child) not in seen:
+                seen.add(id(child))
+                parts.append(child)
+    return parts
 
 
 def listen_to_all_statements(listener: Callable[..., None]) -> None:
