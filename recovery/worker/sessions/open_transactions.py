@@ -19,6 +19,7 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.app.session_sends import task_session
+from recovery.model.messages import Claim
 from recovery.storage.callers.async_sessions import proxy_of
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
@@ -96,17 +97,25 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
             yield (proxy_of(session) or session).close
 
 
-def expect_commit(session: Session) -> None:
-    """Note that the running handler sent a message through `session`, to warn later if the session never commits."""
-    attempt = handlers.current.get()
-    transaction = session.get_transaction()
-    # A session that is bound to a connection need not commit: the connection may do that.
-    if not isinstance(attempt, Attempt) or transaction is None or isinstance(session.bind, sa.Connection):
-        return
-    watch_sessions()  # The handler may have been the first to import the ORM.
-    attempt.uncommitted = attempt.uncommitted or set()
-    attempt.uncommitted.add(ref(transaction))
-    _senders[transaction] = ref(attempt)
+class OwnWrites:
+    """Tells the running attempt what its handler has written through the queue. See `WriteWatcher`."""
+
+    def on_finish(self, claim: Claim) -> None:
+        """Record that the handler has called `finish`, if that was for its own task."""
+        if isinstance(attempt := handlers.current.get(), Attempt) and attempt.claim.task_id == claim.task_id:
+            attempt.has_own_finish = True
+
+    def after_write(self, session: Session) -> None:
+        """Note that the handler sent a message through `session`, to warn later if the session never commits."""
+        attempt = handlers.current.get()
+        transaction = session.get_transaction()
+        # A session that is bound to a connection need not commit: the connection may do that.
+        if not isinstance(attempt, Attempt) or transaction is None or isinstance(session.bind, sa.Connection):
+            return
+        watch_sessions()  # The handler may have been the first to import the ORM.
+        attempt.uncommitted = attempt.uncommitted or set()
+        attempt.uncommitted.add(ref(transaction))
+        _senders[transaction] = ref(attempt)
 
 
 def _on_flush(session: Session, _context: object) -> None:
