@@ -104,7 +104,7 @@ class Spending:
         amount = float(min(usd, USD_MAX)) if type(usd) in (int, float) and usd >= 0 else None
         self._costs[run.name] = amount
         if (attempt := handlers.current.get()) is not None:
-            attempt.set_cost(run.name, amount, is_new=is_new)
+            attempt.reports.set_cost(run.name, amount, is_new=is_new)
         return amount
 
 

@@ -30,7 +30,11 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import Backoff
 from recovery.worker.embedded import hosts
 from recovery.worker.embedded.setup_checks import setup_warnings
-from recovery.worker.execution.runner import call_hooks, run_to_end
+from recovery.worker.execution.handler_threads import (
+    run_to_end,
+)
+from recovery.worker.execution.interruptions import Patience
+from recovery.worker.execution.runner import call_hooks
 from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.state import SILENCER, task_logger
 from recovery.worker.loop import NO_ANSWER, STEP_SECONDS, logger
@@ -92,10 +96,10 @@ class _ThreadWorker(Worker):
     def stuck_seconds(self) -> float:
         """Return how long interrupted threads have held all slots of a queue, or 0 if they do not."""
         attempts = self.execution_state.run.attempts.copy()
-        stuck = [each for each in attempts if each.is_stuck]
+        stuck = [each for each in attempts if each.interrupts.patience is Patience.STUCK]
         since = math.inf
         for slots in self.slots:
-            times = [attempt.interrupted_at for attempt in stuck if attempt.claim.queue in slots.queues]
+            times = [attempt.interrupts.requested_at for attempt in stuck if attempt.claim.queue in slots.queues]
             if len(times) >= slots.count:
                 since = min(since, max(times))
         return max(0.0, time.monotonic() - since)
@@ -282,7 +286,7 @@ class EmbeddedWorker:
                 await _until(_release_tasks, RELEASE_SECONDS)
                 _warn_of_unreleased()
             for attempt in worker.execution_state.run.attempts.copy() if self._app.stop_hooks else ():
-                attempt.was_interrupted = True  # A hook may close what it uses, so its result cannot be trusted.
+                attempt.interrupts.distrust_result()  # A hook may close what it uses.
             await call_hooks(self._app.stop_hooks)
             worker.writes_last = True
             checkpoint = partial(checkpoint_at_stop, worker.queue, is_last_try=worker.has_ended)
@@ -333,7 +337,7 @@ def _release_tasks() -> bool:
     """Tell the stopped workers that their threads are about to die. Return whether they have released all tasks."""
     stopped = [worker for worker in _workers.copy() if worker.execution_state.stopping]
     for worker in stopped:
-        worker.execution_state.is_exiting = True
+        worker.execution_state.notice_exit()
     return not stopped
 
 

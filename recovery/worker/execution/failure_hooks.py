@@ -1,26 +1,37 @@
-"""Decides when the `App.on_failure` hooks are called, and with which arguments (contract clause 4.28)."""
+"""Decides when the `App.on_failure` hooks must run, and calls them (contract clause 4.28)."""
 
 from __future__ import annotations
 
+import inspect
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 
 from recovery import handlers
+from recovery.app.application import App, Around
 from recovery.errors import RecoveryError
 from recovery.model import states
+from recovery.model.carrying import set_values
 from recovery.model.exchange import Action, OverBudgetTask, Update
 from recovery.model.messages import Claim
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
+from recovery.storage.log import warn_once
 from recovery.storage.settings import DEFAULT_BACKOFF
+from recovery.worker import endings
+from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
+from recovery.worker.execution.handler_threads import (
+    HandlerThreads,
+    run_now,
+)
 from recovery.worker.execution.state import WorkerState
+from recovery.worker.sessions.open_transactions import with_closing
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Failure:
     """A task failure to report to the `on_failure` hooks."""
 
@@ -28,12 +39,19 @@ class Failure:
     claim: Claim
     context: Context | None = None
     """The handler's context variables, or None if the handler did not run in this process."""
+    is_stored: bool = True
+
+    def take_error(self) -> BaseException:
+        """Return the error and drop it, so that the handler's variables are freed before its attempt ends."""
+        error = self.error
+        del self.error
+        return error
 
     def attempt_for_hooks(self, state: WorkerState) -> Attempt:
         """Return a dummy `Attempt` for running the `on_failure` hooks, so that the worker enforces their timeout."""
         attempt = Attempt(self.claim, state.callee_of(self.claim), state.now(), state.is_stopping)
-        attempt.needs_renewal = False
-        attempt.begin_hooks(state.now())
+        attempt.notice_claim(is_valid=False)
+        attempt.interrupts.begin_hooks(state.now())
         return attempt
 
 
@@ -53,34 +71,35 @@ class Failures:
         self._contexts: dict[Attempt, Context | None] = {}
         self.late: deque[Failure] = deque()
 
-    def keep_context(self, attempt: Attempt, variables: Context | None) -> None:
-        """Save an attempt's context variables, in case the `on_failure` hooks have to be called for it later."""
-        self._contexts[attempt] = variables
+    def before_storing(
+        self, attempt: Attempt, ending: Ending, error: BaseException | None, variables: Context | None
+    ) -> Failure | None:
+        """After a handler has ended, return the failure to report now, or None if it is not known to have failed.
 
-    def report_after_storing(
-        self, attempts: Sequence[Attempt], error: BaseException, variables: Context | None
-    ) -> None:
-        """Keep the error of a merged call, to call the hooks for each of its tasks that turns out to have failed."""
-        for attempt in attempts:
-            self._in_doubt[attempt] = error
-            self._contexts[attempt] = None if variables is None else variables.copy()  # A context fits one thread.
-
-    def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Return the claim to pass to the `on_failure` hooks, or None if the attempt is not known to have failed.
-
-        Call this after the handler ends, before its outcome is stored.
+        `variables` was copied when the handler ended, before the `App.around` context managers exited.
         """
+        if attempt.is_merged:  # The hooks run later, for each of its tasks that turns out to have failed.
+            if error is not None:
+                for member in attempt.members:
+                    self._in_doubt[member] = error
+                    self._contexts[member] = None if variables is None else variables.copy()  # One for each thread.
+            return None
+        self._contexts[attempt] = variables
+        if error is None:
+            return None
+        for variable, value in (variables or {}).items():  # For example, Sentry keeps its scope in a context variable.
+            variable.set(value)
         if ending.update is None:
             return None
         # It is still unknown whether the session's commit succeeded.
-        if attempt.has_sent_commit:
+        if attempt.session.has_sent_commit:
             self._in_doubt[attempt] = error
             return None
         is_final = self._decide_if_final(attempt, ending.update)
         if not is_final and ending.update.action is not Action.FAIL and not ending.names_time:
             return None
         self._was_final[attempt] = is_final
-        return replace(attempt.claim, is_final=is_final)
+        return Failure(error, replace(attempt.claim, is_final=is_final), copy_context(), is_stored=False)
 
     def _decide_if_final(self, attempt: Attempt, update: Update) -> bool:
         """Return whether an attempt's outcome will fail its task permanently, with no further retry."""
@@ -119,6 +138,72 @@ class Failures:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
             claim = with_message(self._queue, replace(bare, is_final=True))
             self.late.append(Failure(handlers.Failed(task.reason), claim))
+
+
+class FailureHooks:
+    """Calls the `on_failure` hooks: after a handler, after its outcome was stored, or after its process has died."""
+
+    def __init__(
+        self, queue: Queue, app: App, threads: HandlerThreads, context: Context, arounds: Sequence[Around]
+    ) -> None:
+        self._queue = queue
+        self._app = app
+        self._threads = threads
+        self._context = context
+        self._arounds = arounds
+
+    def start(self, attempt: Attempt, failure: Failure, on_end: Callable[[], object]) -> None:
+        """Call the hooks and then `on_end`. Both run outside the event loop, which a synchronous hook would block."""
+
+        def call_and_end() -> None:
+            try:
+                context = failure.context or self._context.copy().run(self._context_for, attempt, failure)
+                context.run(self._call, attempt, failure)
+            finally:
+                on_end()
+
+        if failure.is_stored or attempt.callee.is_async:
+            self._threads.start_outside_loop(call_and_end)
+        else:  # This is the handler's own thread.
+            call_and_end()
+
+    def _context_for(self, attempt: Attempt, failure: Failure) -> Context:
+        """Rebuild the context variables of a task that never ran in this process, by passing through `App.around`."""
+        handlers.current.set(attempt)
+        set_values(self._app.database.carry, failure.claim.carried)
+        passing = contexts.pass_through(self._arounds, attempt, failure.error)
+        return self._threads.wait_for(passing) if attempt.callee.is_async else run_now(passing)
+
+    def _call(self, attempt: Attempt, failure: Failure) -> None:
+        """Call the hooks. Synchronous hooks run in this thread, and async hooks run in the event loop."""
+        handlers.current.set(attempt)
+        claim = failure.claim
+        error = failure.take_error()
+        # A cancellation often makes the handler fail, for example if the application also deletes the task's row.
+        if not failure.is_stored and claim.is_final and is_cancelled(self._queue, claim):
+            return
+        for call in with_closing(self._app.failure_hooks_for(claim), error, claim):
+            try:
+                self._call_interruptibly(attempt, call)
+            except BaseException as raised:  # noqa: BLE001 - the ending must still be stored
+                endings.print_trace(raised)
+                if type(raised) is RuntimeError and "event loop" in str(raised):
+                    warn_once("A synchronous on_failure hook runs outside the event loop. Define it with `async def`.")
+
+    def _call_interruptibly(self, attempt: Attempt, call: Callable[[], object]) -> None:
+        try:
+            attempt.code.enter()
+            if inspect.isawaitable(answer := call()):
+                self._threads.wait_for(self._threads.as_task(attempt, _await(answer)))
+        finally:
+            attempt.code.leave()
+
+
+async def _await(answer: Awaitable[object]) -> None:
+    try:
+        await answer
+    except BaseException as error:  # noqa: BLE001 - a SystemExit must not end an application's event loop
+        endings.print_trace(error)
 
 
 def is_cancelled(queue: Queue, claim: Claim) -> bool:

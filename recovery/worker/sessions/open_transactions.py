@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakKeyDictionary, WeakSet, ref
+from weakref import WeakKeyDictionary, ref
 
 import sqlalchemy as sa
 
@@ -60,9 +60,9 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     if (hook_sessions := _hook_sessions.get()) is not None:
         hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
-        _record_session(attempt, session)
-        if attempt.session_guard is not None:
-            attempt.session_guard.notice(session)
+        attempt.session.notice_begin(session)
+        if attempt.session.guard is not None:
+            attempt.session.guard.notice(session)
 
 
 def _watch_for_reuse(session: Session) -> None:
@@ -75,12 +75,7 @@ def _watch_for_reuse(session: Session) -> None:
 
 def _on_reuse(session: Session, *_: object) -> None:
     if isinstance(attempt := handlers.current.get(), Attempt):
-        _record_session(attempt, session)
-
-
-def _record_session(attempt: Attempt, session: Session) -> None:
-    attempt.sessions = attempt.sessions or WeakSet()
-    attempt.sessions.add(session)
+        attempt.session.notice_begin(session)
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
@@ -103,7 +98,7 @@ class OwnWrites:
     def on_finish(self, claim: Claim) -> None:
         """Record that the handler has called `finish`, if that was for its own task."""
         if isinstance(attempt := handlers.current.get(), Attempt) and attempt.claim.task_id == claim.task_id:
-            attempt.has_own_finish = True
+            attempt.session.notice_own_finish()
 
     def after_write(self, session: Session) -> None:
         """Note that the handler sent a message through `session`, to warn later if the session never commits."""
@@ -113,14 +108,13 @@ class OwnWrites:
         if not isinstance(attempt, Attempt) or transaction is None or isinstance(session.bind, sa.Connection):
             return
         watch_sessions()  # The handler may have been the first to import the ORM.
-        attempt.uncommitted = attempt.uncommitted or set()
-        attempt.uncommitted.add(ref(transaction))
+        attempt.session.expect_commit(transaction)
         _senders[transaction] = ref(attempt)
 
 
 def _on_flush(session: Session, _context: object) -> None:
-    if isinstance(attempt := handlers.current.get(), Attempt) and attempt.session_guard is not None:
-        attempt.session_guard.notice_flush(session)
+    if isinstance(attempt := handlers.current.get(), Attempt) and attempt.session.guard is not None:
+        attempt.session.guard.notice_flush(session)
 
 
 def _on_commit(session: Session) -> None:
@@ -139,8 +133,8 @@ def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> N
     attempt = sender() if (sender := _senders.pop(transaction, None)) else None
     # A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes
     # the warning about lost messages.
-    if attempt is not None and attempt.uncommitted and (is_committed or not attempt.has_returned):
-        attempt.uncommitted.discard(ref(transaction))
+    if attempt is not None and (is_committed or not attempt.code.has_returned):
+        attempt.session.notice_end(transaction)
 
 
 @cache
@@ -151,8 +145,7 @@ def watch_connections() -> None:
 
 def _on_checkout(_driver: object, _record: object, connection: sa.PoolProxiedConnection) -> None:
     if isinstance(attempt := handlers.current.get(), Attempt) and attempt.callee.takes_steps:
-        attempt.connections = attempt.connections or WeakSet()
-        attempt.connections.add(connection)
+        attempt.session.notice_checkout(connection)
 
 
 def has_connection(attempt: Attempt) -> bool:
@@ -172,7 +165,7 @@ def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
 def _driver_connections(attempt: Attempt) -> list[Any]:
     while True:
         with suppress(RuntimeError):  # Retry if another thread of the handler changed the set during iteration.
-            connections = [connection.dbapi_connection for connection in attempt.connections or ()]
+            connections = [connection.dbapi_connection for connection in attempt.session.connections or ()]
             return [getattr(dbapi, "driver_connection", dbapi) for dbapi in connections if dbapi is not None]
 
 
@@ -197,11 +190,14 @@ def check_left_open(attempt: Attempt) -> None:
     If a synchronous handler raised an exception, also roll back its open sessions.
     """
     callee = attempt.callee
-    has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)
-    has_lost_finish = attempt.has_own_finish and callee.new_session is None  # The completer warns about that case.
-    if attempt.uncommitted and has_succeeded and not has_lost_finish:
+    has_succeeded = attempt.code.has_returned and not (
+        attempt.interrupts.has_taken_effect() or attempt.session.lost_reason
+    )
+    # The completer warns about a lost finish.
+    has_lost_finish = attempt.session.has_own_finish and callee.new_session is None
+    if attempt.session.uncommitted and has_succeeded and not has_lost_finish:
         logger.warning(NOT_SENT, attempt.claim.task_id[:12])
-    for session in [session for session in attempt.sessions or () if session.in_transaction()]:
+    for session in [session for session in attempt.session.begun or () if session.in_transaction()]:
         if not callee.has_left_transaction:
             callee.has_left_transaction = True
             logger.warning(
@@ -210,7 +206,7 @@ def check_left_open(attempt: Attempt) -> None:
         # Skip async handlers, which can share a session, and sessions whose bound connection owns the transaction.
         if callee.awaits_steps or isinstance(session.bind, sa.Connection):
             continue
-        if attempt.has_returned:
+        if attempt.code.has_returned:
             _watch_for_reuse(session)
         else:
             with suppress(sa.exc.SQLAlchemyError):

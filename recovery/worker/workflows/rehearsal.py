@@ -151,7 +151,8 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
     if not attempt.callee.takes_steps:
         return Prediction(task, DIFFERS, "its handler takes no steps any more, and would start from scratch")
     attempt.callee.guard = None  # Skip the approval. The stored steps were approved, and no new step runs.
-    attempt.replay = replay = new_replay(attempt)
+    replay = new_replay(attempt)
+    attempt.steps.begin(replay)
     app = copy(worker.app)
     app.calls_failure_hooks = False
     app.contexts = [*app.contexts, replay.watching]

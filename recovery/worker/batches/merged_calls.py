@@ -10,9 +10,11 @@ from typing import Any, Final
 
 from recovery import handlers
 from recovery.errors import InvalidEnvelope
-from recovery.model.logs import Log
+from recovery.model.exchange import LOST, Exchange
+from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.storage.log import warn_once
-from recovery.worker.execution.attempt import Attempt, Ending
+from recovery.worker import endings
+from recovery.worker.execution.attempt import Attempt, Ending, Kind
 
 WRONG_RESULT: Final = (
     "{name} has batch=, so it must return None, or a list with one value for each item. It returned {returned}."
@@ -48,8 +50,9 @@ class MergedCall(Attempt):
         items = [item for member in members for item in member.claim.payload[name]]
         # Copy the arguments: if the function changes them and then raises, the next call must get the originals.
         payload = json.loads(json.dumps({**first.claim.payload, name: items}))
-        super().__init__(replace(first.claim, payload=payload), first.callee, now, first.is_worker_stopping)
+        super().__init__(replace(first.claim, payload=payload), first.callee, now, first.interrupts.is_worker_stopping)
         self.has_waited = any(member.has_waited for member in members)
+        self.reports = first.reports
         self.doubted: set[Attempt] = set()
         """The attempts that could not be finished, and whose claims have probably been lost."""
         self.results: list[Ending] = []
@@ -60,17 +63,6 @@ class MergedCall(Attempt):
     @property
     def members(self) -> Sequence[Attempt]:
         return self._members
-
-    @property
-    def log(self) -> Log | None:
-        return self._members[0].log
-
-    @log.setter
-    def log(self, log: Log | None) -> None:
-        self._members[0].log = log
-
-    def add_cost(self, usd: float) -> None:
-        self._members[0].add_cost(usd)
 
     def notice_arguments(self, args: list[Any], kwargs: dict[str, Any]) -> None:
         """Also remember the order of the list that the function receives."""
@@ -93,10 +85,34 @@ class MergedCall(Attempt):
             start = end
         self.results = results
 
-    def split_after(self, error: BaseException | None) -> None:
-        """Record that the tasks must run again, in smaller calls."""
-        self.is_split = True
-        if error is not None and not isinstance(error, NotForAll):
+    def notice_refusal(self, refusal: Ending) -> None:
+        """If the gate has found claims lost, let the other tasks run without those."""
+        if refusal.kind is Kind.LOST:
+            self.doubted.update(member for member in self._members if member.has_lost_claim())
+            self.is_split = True
+
+    def finish_in_session(self, repository: ExchangeSql, *, has_undone_work: bool) -> None:
+        """Finish all tasks in the call's session. Raises NotForAll if a claim is lost, or a task is locked."""
+        if has_undone_work:  # The function may have meant to skip only one item.
+            raise NotForAll
+        updates = []
+        for ending in self.results:
+            assert ending.update is not None
+            ending.update.may_be_done = not ending.update.result.isascii()
+            updates.append(ending.update)
+        numbers = {member.claim.task_id: member.number for member in self._members if member.number is not None}
+        answers = repository.finish_together(Exchange(self.claim.owner, updates, numbers=numbers))
+        if not all(answer.has_finished for answer in answers):
+            pairs = zip(self._members, answers, strict=True)
+            self.doubted.update(member for member, answer in pairs if answer.state == LOST)
+            raise NotForAll
+
+    def notice_end(self, error: BaseException | None, *, is_interrupted: bool) -> None:
+        """Decide whether the tasks must run again in smaller calls, or else share the outcome of this one."""
+        self.is_postponed = endings.is_postponement(error)
+        # Once COMMIT has been sent, another call could store the effects twice.
+        self.is_split = not (is_interrupted or self.session.has_sent_commit or self.is_postponed)
+        if self.is_split and error is not None and not isinstance(error, NotForAll):
             self.error_origin = handlers.origin(error)
 
     def parts(self) -> list[Sequence[Attempt]]:

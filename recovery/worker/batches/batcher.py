@@ -16,10 +16,11 @@ from recovery.model.messages import FUNCTION_KEY
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
 from recovery.storage.settings import checked_backoff
-from recovery.worker.execution.attempt import Attempt, Ending, Interruption, Kind
+from recovery.worker.batches.merged_calls import MergedCall
+from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.gate import max_attempts_of
-from recovery.worker.execution.merged_calls import MergedCall
+from recovery.worker.execution.interruptions import Interruption
 
 WAIT_SECONDS_MAX: Final = 1.0
 """How long a claimed task may wait for its first call before it is left to other workers."""
@@ -109,7 +110,7 @@ class Batcher:
         open_groups: dict[Identity, list[Attempt]] = {}
         free_items: dict[Identity, int] = {}
         for attempt in attempts:
-            attempt.has_slot = False
+            attempt.wait_for_call()
             may_be_trial = is_failing and attempt.claim.attempt > 1
             if attempt.item_count is None or may_be_trial or not self._may_merge(attempt):
                 groups.append([attempt])
@@ -148,12 +149,8 @@ class Batcher:
         has_waited = bool(self._begun) or not is_fresh
         members = (self._begun or self._new).popleft()
         for member in members:
-            member.began_at = now
-            member.has_waited = has_waited
-        if len(members) > 1:
-            return MergedCall(members, now)
-        members[0].has_slot = True
-        return members[0]
+            member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
+        return MergedCall(members, now) if len(members) > 1 else members[0]
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
         """Let the tasks of a call run again, in smaller calls. Return those that have lost their claims instead."""

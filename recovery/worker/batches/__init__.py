@@ -1,0 +1,1 @@
+"""Runs several tasks of a function with `batch=` in one call. The scheduler's side begins at `waiting.Batches`."""

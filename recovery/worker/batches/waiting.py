@@ -1,0 +1,119 @@
+"""Gives free slots to the waiting tasks of all functions with `batch=`, and gives each task its outcome."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from recovery.worker import endings
+from recovery.worker.batches.batcher import Batcher
+from recovery.worker.batches.merged_calls import MergedCall
+from recovery.worker.execution.attempt import Attempt, Ending, Kind
+from recovery.worker.execution.pauses import Spacing
+from recovery.worker.execution.state import RunState, WorkerState
+from recovery.worker.pool.ledger import Ledger
+
+
+class Batches:
+    """What the scheduler does with the `Batcher` of each queue. Callers must hold the scheduler's lock."""
+
+    def __init__(
+        self,
+        state: WorkerState,
+        run: RunState,
+        ledger: Ledger | None,
+        on_outcomes: Callable[[Mapping[Attempt, Ending]], None],
+        *,
+        is_inline: bool,
+    ) -> None:
+        self._state = state
+        self._run = run
+        self._ledger = ledger
+        self._on_outcomes = on_outcomes
+        self._is_inline = is_inline
+        self._just_filled: Collection[Batcher] = ()
+
+    def hold(self, attempts: Sequence[Attempt], now: float) -> list[Attempt]:
+        """Keep the newly claimed tasks that can be merged until `next_calls`, and return the others."""
+        slots_of = self._state.slots_of
+        others: list[Attempt] = []
+        to_merge: dict[Batcher, list[Attempt]] = {}
+        for attempt in attempts:
+            batcher = slots_of[attempt.claim.queue].batcher
+            (others if batcher is None else to_merge.setdefault(batcher, [])).append(attempt)
+        for batcher, claimed in to_merge.items():
+            queue = claimed[0].claim.queue
+            batcher.add(claimed, now, is_failing=slots_of[queue].health[queue].is_failing)
+        self._just_filled = to_merge
+        return others
+
+    def next_calls(self, spacing: Spacing) -> list[Attempt]:
+        """Assign free slots to the waiting tasks, and return the calls to make."""
+        state = self._state
+        calls: list[Attempt] = []
+        for slots, batcher in state.batchers.items():
+            # If calls cannot overlap, return to the loop after each, so that its outcomes are stored.
+            is_sequential = self._is_inline or not state.renews_claims
+            while slots.free > 0 and batcher.has_tasks() and not state.stopping:
+                if is_sequential and (calls or self._run.running):
+                    break
+                now = state.now()
+                call = batcher.next_call(now, is_fresh=batcher in self._just_filled)
+                if (refusal := slots.occupy(call, now, spacing)) is None:
+                    calls.append(call)
+                    continue
+                slots.vacate(call, refusal, now, counts_failures=False)
+                refusals = call.member_endings(refusal) if isinstance(call, MergedCall) else [refusal]
+                if slots.queues[0] not in slots.unpaused_queues(now):  # Stay ahead of the tasks that caused the pause.
+                    refusals = [endings.unbegun(member.claim) for member in call.members]
+                self._end(batcher, dict(zip(call.members, refusals, strict=True)))
+        self._just_filled = ()
+        self._run.attempts.update(calls)
+        return calls
+
+    def collect(self, batcher: Batcher, call: Attempt, ending: Ending) -> None:
+        """Give each task of a call that has ended its outcome, or let the tasks run again if the call was split."""
+        if not isinstance(call, MergedCall):
+            self._end(batcher, {call: ending})
+            return
+        self._run.attempts.remove(call)
+        if call.is_postponed:
+            batcher.notice_postponement(call)
+        elif call.interrupts.has_taken_effect() and ending.kind is Kind.FAILED:
+            batcher.notice_timeout(call, self._state.now())
+        if not call.is_split:
+            outcomes = dict(zip(call.members, call.member_endings(ending), strict=True))
+        else:
+            if self._ledger is not None:
+                self._ledger.put_back(call)
+            lost = batcher.split(call)
+            outcomes = {member: endings.of_interruption(member.claim, reason) for member, reason in lost.items()}
+        for member in outcomes:
+            member.leave_call(call)
+        self._end(batcher, outcomes)
+
+    def release_waiting(self) -> bool:
+        """Release the tasks that have waited too long for a slot, or all at a stop. Return whether any may follow."""
+        state = self._state
+        if not state.batchers:
+            return False
+        now = state.now()
+        for batcher in state.batchers.values():
+            # In a test that has only one connection, a release would use it while a handler does.
+            if state.stopping or (now >= batcher.late_at() and state.renews_claims):
+                self._end(batcher, {each: endings.unbegun(each.claim) for each in batcher.take_unbegun(now)})
+            if state.stopping:
+                self._end(batcher, {each: endings.stopped(each.claim) for each in batcher.take_begun()})
+        return self.late_at() < math.inf
+
+    def late_at(self) -> float:
+        """Return when `release_waiting` will next have something to release, or infinity."""
+        batchers = self._state.batchers.values() if self._state.renews_claims else ()
+        return min((batcher.late_at() for batcher in batchers), default=math.inf)
+
+    def _end(self, batcher: Batcher, outcomes: Mapping[Attempt, Ending]) -> None:
+        for attempt, ending in outcomes.items():
+            attempt.end(ending)
+            attempt.add_reports_to(ending)  # They may be from a merged call.
+            batcher.notice_ending(attempt, ending)
+        self._on_outcomes(outcomes)

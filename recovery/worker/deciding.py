@@ -1,0 +1,118 @@
+"""Decides an attempt's outcome from all that has happened to it. `endings.py` builds each kind of outcome."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from recovery.app.task_functions import UnknownArgumentError
+from recovery.errors import InvalidEnvelope
+from recovery.model.exchange import Action, Update
+from recovery.storage.settings import Settings
+from recovery.worker import endings
+from recovery.worker.batches.merged_calls import MergedCall, check_result
+from recovery.worker.execution import contexts
+from recovery.worker.execution.attempt import Attempt, Ending
+from recovery.worker.execution.slots import UnknownCodeDecliner
+
+
+class Decider:
+    """Chooses among a lost claim, an interruption, a step that waits, an error and a result, in that order.
+
+    Any handler's thread may call it.
+    """
+
+    def __init__(self, settings: Settings, now: Callable[[], float]) -> None:
+        self._settings = settings
+        self._now = now
+        self._unknowns = UnknownCodeDecliner()
+
+    def decide(
+        self, attempt: Attempt, result: Any, raised: BaseException | None
+    ) -> tuple[Ending, BaseException | None]:
+        """Return the outcome to store for an attempt whose handler has ended, and the error that caused it, if any."""
+        if isinstance(attempt, MergedCall):
+            return self._decide_merged(attempt, result, raised)
+        ending, error = self._ending_of(attempt, result, raised)
+        ending.discarded_count = attempt.session.discarded_count
+        ending.has_outside_change = attempt.session.has_outside_change
+        contexts.report_dropped_errors(attempt, error)
+        if attempt.steps.replay is not None:
+            update = ending.update or Update(attempt.claim, Action.RENEW)  # A lost claim's notes are discarded.
+            update.notes = attempt.steps.replay.notes(raised, None if update.is_wrapped else update.failed_step)
+        attempt.add_reports_to(ending)
+        if attempt.interrupts.stack is not None and not attempt.interrupts.is_stack_stored:
+            ending.update = ending.update or Update(attempt.claim, Action.RENEW)  # Store it even if the claim was lost.
+            ending.update.traceback = attempt.interrupts.stack
+        return ending, error
+
+    def _decide_merged(
+        self, call: MergedCall, result: Any, error: BaseException | None
+    ) -> tuple[Ending, BaseException | None]:
+        """Return the outcome of a merged call, or mark the call as split."""
+        is_interrupted = call.interrupts.has_taken_effect() and call.interruption is not None
+        if error is None and not is_interrupted and call.callee.new_session is None:
+            try:
+                return self.of_result(call, result), None
+            except Exception as raised:  # noqa: BLE001 - converting a result runs the user's code
+                error = raised
+        call.notice_end(error, is_interrupted=is_interrupted)
+        if call.is_split:
+            return endings.released(call.claim), None
+        ending, error = self._ending_of(call, result, error)
+        contexts.report_dropped_errors(call, error)
+        if ending.update is not None and call.interrupts.stack is not None:
+            ending.update.traceback = call.interrupts.stack
+        return ending, error
+
+    def _ending_of(
+        self, attempt: Attempt, result: Any, error: BaseException | None
+    ) -> tuple[Ending, BaseException | None]:
+        claim = attempt.claim
+        backoff = attempt.callee.backoff
+        replay = attempt.steps.replay
+        if attempt.session.lost_reason is not None:
+            return endings.refused_in_session(claim, attempt.session.lost_reason), None
+        if attempt.interrupts.has_taken_effect() and attempt.interruption is not None:
+            # The interruption determines the outcome, regardless of how the handler reacted to it.
+            ending = endings.of_interruption(claim, attempt.interruption, backoff)
+            kind = TimeoutError if attempt.interruption.kind == "failed" else InterruptedError
+            error = kind(ending.error if ending.update is None else ending.update.reason).with_traceback(
+                error.__traceback__ if error else None
+            )
+        elif replay is not None and replay.waits_for is not None:
+            return endings.suspended(claim, replay.waits_for), None
+        else:
+            if replay is not None:
+                error = replay.error or error
+            try:
+                if error is None:
+                    has_session = attempt.callee.new_session is not None
+                    return endings.committed(claim) if has_session else self.of_result(attempt, result), None
+                if isinstance(error, UnknownArgumentError):
+                    return self._unknowns.decline(claim, error.part, error.remedy, self._now()), None
+                permanent = attempt.callee.permanent
+                ending = endings.of_error(
+                    claim,
+                    error,
+                    backoff,
+                    is_stopping=attempt.should_stop(),
+                    permanent=permanent,
+                    secrets=attempt.secrets,
+                )
+                if attempt.runs_despite_pause and ending.names_time:
+                    ending.update = endings.uncounted(ending.update)
+            except InvalidEnvelope as refusal:
+                return endings.failed(claim, refusal, str(refusal), retryable=False), refusal
+            except Exception as raised:  # noqa: BLE001 - converting a result runs the user's code
+                return endings.of_error(claim, raised, backoff, secrets=attempt.secrets), raised
+        return ending, error
+
+    def of_result(self, attempt: Attempt, result: Any) -> Ending:
+        """Validate and encode a handler's result. Raises InvalidEnvelope."""
+        if isinstance(attempt, MergedCall):
+            attempt.divide_result(result, self.of_result)
+            return attempt.results[0]
+        if attempt.callee.batch is not None:
+            check_result(attempt, result)
+        return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)

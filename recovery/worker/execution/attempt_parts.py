@@ -1,0 +1,259 @@
+"""The parts of an `Attempt`, apart from its interruption. Other modules read their fields, and never assign them.
+
+The fields have their initial values on the class, because most attempts never use them.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Protocol
+from weakref import WeakSet, ref
+
+from recovery.model.inputs.costs import USD_MAX, run_of_handler
+from recovery.model.logs import Log
+from recovery.model.messages import Claim
+from recovery.model.workflows.steps import NewStep, StepNote
+
+if TYPE_CHECKING:
+    from sqlalchemy import Engine, PoolProxiedConnection
+    from sqlalchemy.orm import Session, SessionTransaction
+
+    from recovery.worker.sessions.guard import SessionGuard
+
+
+class UserCode:
+    """Whether the handler or a hook is running. Only the thread that runs it writes here, so there is no lock."""
+
+    thread_id: int | None = None
+    is_running = False
+    """Whether it is safe to interrupt the thread with an exception."""
+    has_returned = False
+    has_returned_coroutine = False
+    """Whether the handler turned out to be async, behind a synchronous decorator."""
+    _around_errors: tuple[Exception, ...] = ()
+
+    def enter(self) -> None:
+        """Record that this thread is about to call the user's code."""
+        self.thread_id = threading.get_ident()
+        self.is_running = True
+
+    def leave(self) -> None:
+        """Record that the worker's own code runs from here on."""
+        self.is_running = False
+
+    def notice_coroutine(self) -> None:
+        """Record that a plain handler has returned a coroutine."""
+        self.has_returned_coroutine = True
+
+    def notice_return(self) -> None:
+        """Record that the handler has ended without an exception."""
+        self.has_returned = True
+
+    def notice_around_error(self, error: Exception) -> None:
+        """Record an exception of an `App.around` context manager."""
+        self._around_errors += (error,)
+
+    def take_around_errors(self) -> tuple[Exception, ...]:
+        """Return those exceptions, and forget them."""
+        errors = self._around_errors
+        self._around_errors = ()
+        return errors
+
+
+class Reports:
+    """The output, progress and costs that a handler has reported, and how much of them is stored.
+
+    The handler's threads report under the lock in `handlers.py`. The threads that store need no lock, because each
+    report replaces `log` or `costs` with a new object.
+    """
+
+    log: Log | None = None
+    stored_log: Log | None = None
+    costs: Mapping[str, float | None] | None = None
+    """The cost of each run in US dollars, by run name."""
+    _stored_costs: Mapping[str, float | None] | None = None
+    cost_usd: float | None = None
+    """The part of `costs` that no earlier attempt reported."""
+    _on_cost: Callable[[float], None] | None = None
+
+    def __init__(self, claim: Claim, now: float) -> None:
+        self._task_id = claim.task_id
+        self._first_fence = claim.fence
+        self.log_sent_at = now
+
+    def change_log(self, change: Callable[[Log], Log]) -> None:
+        """Add output or progress."""
+        self.log = change(self.log or Log())
+
+    def unstored_part(self, log: Log) -> Log:
+        """Return the handler's log without the output that is already in the database."""
+        return log if self.stored_log is None else replace(log, output=log.after(self.stored_log.end))
+
+    def notice_stored_log(self, log: Log, now: float) -> None:
+        """Record that a renewal has stored this version of the log."""
+        self.stored_log = log
+        self.log_sent_at = now
+
+    def watch_cost(self, on_cost: Callable[[float], None]) -> None:
+        """Call `on_cost` with the handler's total each time the handler reports a cost."""
+        self._on_cost = on_cost
+
+    def add_cost(self, usd: float) -> None:
+        """Add an amount in US dollars to the cost that the handler has reported for this attempt."""
+        run = run_of_handler(self._task_id, self._first_fence)
+        total = min(((self.costs or {}).get(run) or 0.0) + usd, USD_MAX)
+        self.costs = {**(self.costs or {}), run: total}
+        self.cost_usd = (self.cost_usd or 0.0) + usd
+        if self._on_cost is not None:
+            self._on_cost(total)
+
+    def set_cost(self, run: str, usd: float | None, *, is_new: bool) -> None:
+        """Record what one run of an AI coding agent cost. `is_new` is false if an earlier attempt reported it."""
+        self.costs = {**(self.costs or {}), run: usd}
+        if is_new and usd is not None:
+            self.cost_usd = (self.cost_usd or 0.0) + usd
+
+    def has_unstored_costs(self) -> bool:
+        """Return whether a cost was reported since the costs were last stored."""
+        return self.costs is not self._stored_costs
+
+    def notice_stored_costs(self, costs: Mapping[str, float | None] | None) -> None:
+        """Record that this version of the costs is in the database."""
+        self._stored_costs = costs
+
+
+class SessionUse:
+    """What has happened in the session that the worker commits, and in the handler's other sessions.
+
+    Only the handler's threads write here, without a lock. Other threads must read `guard` once, because the session
+    can close at any time.
+    """
+
+    guard: SessionGuard | None = None
+    pinged_engine: Engine | None = None
+    """The engine of the function's session, if its connections must be pinged before use."""
+    has_sent_commit = False
+    """Whether the worker tried to commit the function's session. If so, only the task's row shows the outcome."""
+    lost_reason: str | None = None
+    """Why the task could not be finished in the session. This is no interruption: the function had already returned."""
+    discarded_count = 0
+    """How many messages were rolled back with the function's session."""
+    has_outside_change = False
+
+    has_own_finish = False
+    """Whether the handler called `finish` for this claim itself. That call may not have been committed."""
+    begun: WeakSet[Session] | None = None
+    """The sessions in which the handler has begun a transaction."""
+    uncommitted: set[ref[SessionTransaction]] | None = None
+    """The transactions in which the handler sent messages, and that are neither committed nor rolled back."""
+    connections: WeakSet[PoolProxiedConnection] | None = None
+    """The connections that the handler checked out of a pool. They are tracked only for handlers that take steps."""
+
+    def ping_connections_of(self, engine: Engine) -> None:
+        """Test each connection of this engine before the attempt uses it."""
+        self.pinged_engine = engine
+
+    def open(self, guard: SessionGuard) -> None:
+        """Record that the function is about to get its session."""
+        self.guard = guard
+
+    def notice_refused_finish(self, reason: str | None) -> None:
+        """Record that the session will not commit, because the claim has ended."""
+        self.lost_reason = reason
+
+    def before_commit(self) -> None:
+        """Record that COMMIT is about to be sent."""
+        self.has_sent_commit = True
+
+    def close(self) -> SessionGuard | None:
+        """Keep what the outcome needs to know about the function's session. Return its guard, if it was opened."""
+        guard = self.guard
+        self.guard = None
+        if guard is not None:
+            self.discarded_count = guard.sends.discarded_count
+            self.has_outside_change = guard.sends.has_outside_change
+        return guard
+
+    def notice_own_finish(self) -> None:
+        """Record that the handler has called `finish`."""
+        self.has_own_finish = True
+
+    def notice_begin(self, session: Session) -> None:
+        """Record that the handler has begun or continued a transaction in this session."""
+        self.begun = self.begun or WeakSet()
+        self.begun.add(session)
+
+    def expect_commit(self, transaction: SessionTransaction) -> None:
+        """Record that the handler has sent a message in this transaction."""
+        self.uncommitted = self.uncommitted or set()
+        self.uncommitted.add(ref(transaction))
+
+    def notice_end(self, transaction: SessionTransaction) -> None:
+        """Record that a transaction was committed, or was rolled back on purpose."""
+        if self.uncommitted:
+            self.uncommitted.discard(ref(transaction))
+
+    def notice_checkout(self, connection: PoolProxiedConnection) -> None:
+        """Record that the handler has taken this connection from a pool."""
+        self.connections = self.connections or WeakSet()
+        self.connections.add(connection)
+
+
+class TakenSteps(Protocol):
+    """Lets the worker wait for a workflow's last step, and see whether a step failed or suspended the task.
+
+    `Replay` implements this protocol.
+    """
+
+    waits_for: NewStep | None
+    error: BaseException | None
+
+    def finish(self, *, has_returned: bool) -> Iterator[Future[Any]]: ...
+
+    def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]: ...
+
+    def forget_error(self) -> None: ...
+
+
+class StepUse:
+    """The steps of a workflow's attempt. The thread of the current step writes here, and steps never overlap."""
+
+    replay: TakenSteps | None = None
+    """The `Replay` that executes the handler's steps. It is created on first use."""
+    argument: Any = None
+    """The handler's `task` argument, if it has one."""
+    has_thread = False
+    """Whether an async handler has a `task.once` function running in a thread."""
+    is_storing = False
+    has_stored = False
+    """Whether a `task.once` function has succeeded in this attempt."""
+
+    def begin(self, replay: TakenSteps) -> None:
+        """Record that the attempt takes its steps with this `Replay`."""
+        self.replay = replay
+
+    def offer(self, argument: object) -> None:
+        """Make the handler's `task` argument available to `current_steps`."""
+        self.argument = argument
+
+    def begin_thread(self) -> None:
+        """Record that a step's function is about to run in a thread."""
+        self.has_thread = True
+
+    def end_thread(self) -> None:
+        """Record that this function has ended."""
+        self.has_thread = False
+
+    @contextmanager
+    def storing(self) -> Iterator[None]:
+        """Record that the block writes the return value of a `task.once` function to the database."""
+        self.is_storing = True
+        try:
+            yield
+        finally:
+            self.is_storing = False
+        self.has_stored = True
