@@ -313,7 +313,7 @@ class MovedModules(MetaPathFinder, Loader):
     def exec_module(self, module: ModuleType) -> None:
         # The import statement returns the entry in `sys.modules`, so replace it with the real module.
         current = import_module(str(current_path(module.__name__)))
-        vars(current).setdefault("__getattr__", _getter_of_moved_names(current.__name__, []))
+        vars(current).setdefault("__getattr__", getter_of_moved_names(current.__name__, []))
         sys.modules[module.__name__] = current
 
 
@@ -323,12 +323,12 @@ def install() -> None:
     # Register this path now. Importing it later would replace the function `recovery.migrate` with the module.
     sys.modules["recovery.migrate"] = import_module(MOVED["recovery.migrate"])
     for path, new_homes in CONTENTS_MOVED.items():
-        vars(import_module(path))["__getattr__"] = _getter_of_moved_names(path, new_homes)
+        vars(import_module(path))["__getattr__"] = getter_of_moved_names(path, new_homes)
     # This module was a package, and only a package can have modules below it.
     vars(import_module("recovery.repositories.tasks"))["__path__"] = []
 
 
-def _getter_of_moved_names(path: str, new_homes: Sequence[str]) -> Callable[[str], Any]:
+def getter_of_moved_names(path: str, new_homes: Sequence[str]) -> Callable[[str], Any]:
     """Return a module-level `__getattr__` function that finds names that were moved or renamed."""
     is_package = hasattr(import_module(path), "__path__")
 

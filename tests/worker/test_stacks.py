@@ -1,13 +1,15 @@
 """An attempt that times out or is cancelled records where its handler was (8.20)."""
 
 import asyncio
+import sqlite3
 import threading
 import time
+from contextlib import closing
 
 import pytest
 
 import recovery
-from recovery import Queue, handlers
+from recovery import App, Queue, handlers
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
 
@@ -88,3 +90,22 @@ def test_8_20_a_module_whose_path_begins_like_ours_is_in_the_traceback(queue):
     Worker(queue, names["export"]).run(drain=True)
     (traceback,) = queue.explain(task_id).tracebacks
     assert "recovery_tasks.py" in traceback.text
+
+
+@pytest.mark.slow
+def test_4_13_an_interruption_does_not_hit_the_clean_up_after_a_handler(open_queue, tmp_path):
+    """The timeout's signal arrives during a C call, which then raises before Python can handle the signal."""
+    queue = open_queue(principal="shop", clock=None)
+    app = App()
+    holder = sqlite3.connect(tmp_path / "other.db")
+    waiter = sqlite3.connect(tmp_path / "other.db", timeout=1.5)
+
+    @app.task(timeout_seconds=0.1, permanent=sqlite3.OperationalError)
+    def write():
+        waiter.execute("BEGIN IMMEDIATE")
+
+    task_id = queue.send(write.message()).task_id
+    with closing(holder), closing(waiter):
+        holder.execute("BEGIN IMMEDIATE")
+        Worker(queue, app).step()
+    assert queue.task(task_id).state == "failed"

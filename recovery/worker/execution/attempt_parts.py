@@ -29,21 +29,28 @@ class UserCode:
     """Whether the handler or a hook is running. Only the thread that runs it writes here, so there is no lock."""
 
     thread_id: int | None = None
-    is_running = False
-    """Whether it is safe to interrupt the thread with an exception."""
     has_returned = False
     has_returned_coroutine = False
     """Whether the handler turned out to be async, behind a synchronous decorator."""
     _around_errors: tuple[Exception, ...] = ()
 
+    def __init__(self) -> None:
+        self._entered: list[bool] = []
+        self.leave = self._entered.clear
+        """Records that the worker's own code runs from here on.
+
+        It is no Python function, because a pending signal would raise on entering one, and skip the clean-up after it.
+        """
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is safe to interrupt the thread with an exception."""
+        return bool(self._entered)
+
     def enter(self) -> None:
         """Record that this thread is about to call the user's code."""
         self.thread_id = threading.get_ident()
-        self.is_running = True
-
-    def leave(self) -> None:
-        """Record that the worker's own code runs from here on."""
-        self.is_running = False
+        self._entered.append(True)
 
     def notice_coroutine(self) -> None:
         """Record that a plain handler has returned a coroutine."""
@@ -67,8 +74,8 @@ class UserCode:
 class Reports:
     """The output, progress and costs that a handler has reported, and how much of them is stored.
 
-    The handler's threads report under the lock in `handlers.py`. The threads that store need no lock, because each
-    report replaces `log` or `costs` with a new object.
+    The handler's threads report under the lock in `handlers.py`; a coding agent has only one thread that reports
+    costs. The threads that store need no lock, because each report replaces `log` or `costs` with a new object.
     """
 
     log: Log | None = None
@@ -129,8 +136,8 @@ class Reports:
 class SessionUse:
     """What has happened in the session that the worker commits, and in the handler's other sessions.
 
-    Only the handler's threads write here, without a lock. Other threads must read `guard` once, because the session
-    can close at any time.
+    The handler's threads write here without a lock, and the scheduler does once a merged call has ended. Other threads
+    must read `guard` once, because the session can close at any time.
     """
 
     guard: SessionGuard | None = None
@@ -166,7 +173,7 @@ class SessionUse:
         self.lost_reason = reason
 
     def before_commit(self) -> None:
-        """Record that COMMIT is about to be sent."""
+        """Record that COMMIT is about to be sent, or that the task's merged call has sent it."""
         self.has_sent_commit = True
 
     def close(self) -> SessionGuard | None:
