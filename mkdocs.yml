@@ -30,6 +30,7 @@ nav:
       - docs/tasks/handlers.md
       - docs/tasks/workers.md
       - docs/tasks/batches.md
+      - docs/tasks/long-jobs.md
       - docs/tasks/limits.md
       - docs/tasks/workflows.md
       - docs/tasks/testing.md

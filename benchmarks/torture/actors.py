@@ -45,7 +45,7 @@ from recovery.model.messages import GeneratedId
 from recovery.testing import History
 from recovery.testing.recording import RecordedQueue, RecordedReceiver
 
-from . import batches, deletions
+from . import batches, chunks, deletions
 from .faults import FaultLog, exit_at_a_commit, shift_clock
 from .limits import Limits
 
@@ -124,6 +124,8 @@ def send(actor: Actor) -> None:
         until_answered(queue.receive_all, [envelope, *more], AUTH)
     elif habit < 0.3:
         batches.send_some(queue.queue, AUTH, f"{actor.name}:{number}", chance)
+    elif habit < 0.35:
+        chunks.send_one(queue.queue, AUTH, f"{actor.name}:{number}", chance)
     time.sleep(chance.uniform(0, 0.15))
 
 
@@ -257,7 +259,7 @@ def accept(actor: Actor) -> None:
 
 def keep(actor: Actor) -> None:
     """Do what a scheduler and a curious person do."""
-    actor.subject.inspect(except_queues=[batches.QUEUE])
+    actor.subject.inspect(except_queues=[batches.QUEUE, chunks.QUEUE])
     actor.subject.reconcile()
 
     def look() -> None:

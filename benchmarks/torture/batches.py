@@ -76,10 +76,7 @@ def judge(tables: Tables) -> Iterator[Violation]:
         columns = (schema.inbox.c.payload, tasks.c.state, tasks.c.last_error, schema.outbox.c.result)
         rows = connection.execute(sa.select(*columns).select_from(joined).where(tasks.c.queue == QUEUE)).all()
         open_tasks = [task for task in read_open_tasks(connection, tables.prefix) if task["queue"] == QUEUE]
-        numbers = sa.select(tasks.c.number).where(tasks.c.queue == QUEUE)
-        for table in (schema.journal, schema.outbox, schema.inbox, tasks):
-            connection.execute(sa.delete(table).where(table.c.number.in_(numbers)))
-        connection.execute(sa.delete(schema.task_keys).where(schema.task_keys.c.queue == QUEUE))
+    hide_from_checker(tables, QUEUE)
     say(f"The function with batch= has done {sum(row.state == 'done' for row in rows):,} of {len(rows):,} tasks")
     yield from (Violation("waits for something", *finding) for finding in stranded(open_tasks))
     for row in rows:
@@ -92,3 +89,13 @@ def judge(tables: Tables) -> Iterator[Violation]:
         if not item.startswith(BAD) and "ValueError" in f"{row.last_error} {row.result}":
             yield Violation("its own failure", item, "it has lost an attempt to a bad item")
     yield from (Violation("one effect", item, "it has an effect and no task") for item in effects)
+
+
+def hide_from_checker(tables: Tables, queue: str) -> None:
+    """Delete the tasks of a queue whose operations no history has recorded."""
+    schema = tables.schema
+    numbers = sa.select(schema.tasks.c.number).where(schema.tasks.c.queue == queue)
+    with tables.begin() as connection:
+        for table in (schema.journal, schema.checkpoints, schema.outbox, schema.inbox, schema.tasks):
+            connection.execute(sa.delete(table).where(table.c.number.in_(numbers)))
+        connection.execute(sa.delete(schema.task_keys).where(schema.task_keys.c.queue == queue))

@@ -24,6 +24,7 @@ from recovery.testing.recording import record_result, record_step
 
 from .actors import COMMAND_QUEUES, LEASE_SECONDS, PERSON, REQUESTS, Plan, result
 from .batches import new_app
+from .chunks import add_function
 
 SLOTS = {"threads": 4, "coroutines": 20, "batches": 2}
 """By the name of the handler, or of the App's factory."""
@@ -86,9 +87,10 @@ async def coroutines(payload: Any, claim: Claim, task: Any) -> Any:
 
 
 def batches() -> App:
-    """Return the App whose function has `batch=`."""
+    """Return the App whose functions have sessions: one with `batch=`, and one that runs in chunks."""
     prefix, _, url = os.environ[PLACE_VARIABLE].partition(" ")
     app = new_app(url, prefix)
+    add_function(app, prefix)
     app.on_start(_history)  # This is how the torture finds the process.
     return app
 

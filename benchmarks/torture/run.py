@@ -25,7 +25,7 @@ from recovery.testing.tables import read_queue
 
 from ..harness.databases import Database, Tables
 from ..harness.measure import say
-from . import actors, batches, commands, deletions, limits
+from . import actors, batches, chunks, commands, deletions, limits
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
 from .proxy import losing_answers
 
@@ -67,6 +67,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
             connection.exec_driver_sql(f"CREATE TABLE {tables.prefix}applied (reply_id TEXT NOT NULL)")
         _set_limits(tables, rate=f"{actors.LIMITS.per_second}/second", running=actors.LIMITS.running, fair=True)
         batches.prepare(tables)
+        chunks.prepare(tables)
         deletions.prepare(tables, actors.SENDER)
         possible = {
             "status": partial(_print_status, tables),
@@ -86,7 +87,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         place = Place(tables.url, tables.prefix)
         actors.until_answered(_set_limits, tables)  # Nobody claims now, and the rest need not wait for the rate.
         say(f"keep has deleted {deletions.restore_deleted(tables):,} tasks")
-        problems = [*deletions.judge_ticks(tables), *batches.judge(tables)]
+        problems = [*deletions.judge_ticks(tables), *batches.judge(tables), *chunks.judge(tables)]
         problems += [*limits.violations(read_queue(place), actors.LIMITS), *drain(tables, folder)]
         problems += _failed_processes(folder)
         operations = read_histories(in_folder(folder))

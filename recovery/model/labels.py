@@ -11,10 +11,12 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
+from recovery.model.chunks import Position
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
 from recovery.model.secrets import masked
+from recovery.model.states import DONE
 from recovery.model.suggestions import in_quotes
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
@@ -83,6 +85,14 @@ def printed_call(payload: dict[str, Any]) -> str:
     named = ((name, value) for name, value in masked(payload).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
+
+
+def chunks_of(task: Task, position: Position) -> str:
+    """Format the number of a job's stored chunks, and its current arguments, which are as private as `call_of`."""
+    changed_first = position.arguments | task.payload | position.arguments  # A long call is cut off at its end.
+    if task.state == DONE:
+        return f"{position.chunks + 1:,} done; the last was {printed_call(changed_first)}"
+    return f"{position.chunks:,} done; now at {printed_call(changed_first)}"
 
 
 def printed_argument(value: object) -> str:

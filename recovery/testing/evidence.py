@@ -127,6 +127,29 @@ class Evidence:
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
 
     @cached_property
+    def earlier_chunks(self) -> set[ClaimKey]:
+        """The claims that are missing from the journal because it keeps only the last chunk of a job.
+
+        A job that has more such gaps than earlier chunks has no excuse for any of them.
+        """
+        counts = {row["task_id"]: row.get("chunks", 0) for row in self.queue.tasks}
+        excused: set[ClaimKey] = set()
+        for last in (key for key, row in self.stored_claims.items() if row.get("kind") == "chunk"):
+            earlier = {last._replace(fence=fence) for fence in range(self.first_fence, last.fence)}
+            gaps = [key for key in earlier - self.stored_claims.keys() if not self.was_put_off_again(key)]
+            excused.update(gaps if len(gaps) < counts[last.task_id] else ())
+        return excused
+
+    def may_be_missing(self, key: ClaimKey) -> bool:
+        """Whether the queue has deleted a claim's journal entry on purpose."""
+        return key in self.earlier_chunks or self.was_put_off_again(key)
+
+    @cached_property
+    def first_fence(self) -> int:
+        """The fence of a new task's first claim. A deletion or a restore raises it."""
+        return 1 + max((int(row["fence"]) for row in self.queue.journal if not row["number"]), default=0)
+
+    @cached_property
     def grants(self) -> list[Grant]:
         """Every claim that a process reported receiving during the test."""
         return [

@@ -195,7 +195,7 @@ def sent_has_one_effect(run: Evidence) -> Findings:
 def answered_is_recorded(run: Evidence) -> Findings:
     """Check that every operation that reported success is reflected in the database [3.4, 5.1, 5.6]."""
     for grant in run.grants:
-        if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner and not run.was_put_off_again(grant.key):
+        if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner and not run.may_be_missing(grant.key):
             yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
     for call in run.answered(*FINISHING, "cancel", "retry", "answer", "accept"):
         if call.answered.get("cancelled", True) and not run.is_stored(call):
@@ -250,13 +250,11 @@ def no_other_error(run: Evidence) -> Findings:
 
 def journal_replays(run: Evidence) -> Findings:
     """Check that the journal omits no claim, by looking for gaps in each task's fencing tokens [3.4, 8.3]."""
-    # After a purge or a restore, the fences of new tasks begin higher.
-    first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:
         before = key._replace(fence=key.fence - 1)
         # The fences of a reply may have gaps [7.14].
-        is_missing = key.subject == TASK and key.fence > first_fence and before not in run.stored_claims
-        if is_missing and not run.was_put_off_again(before):
+        is_missing = key.subject == TASK and key.fence > run.first_fence and before not in run.stored_claims
+        if is_missing and not run.may_be_missing(before):
             yield key.name, f"the claim with fence {before.fence} is missing"
 
 

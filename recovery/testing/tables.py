@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -59,11 +60,18 @@ def read_queue(place: Place) -> QueueRows:
         inbox, tasks, outbox, journal, steps = (
             _rows(connection, place.prefix + name) for name in ("inbox", "tasks", "outbox", "journal", "task_steps")
         )
+        checkpoints = {
+            row["number"]: json.loads(row["data"]) for row in _rows(connection, f"{place.prefix}checkpoints")
+        }
         clock = sa.text("SELECT extract(epoch FROM clock_timestamp())")
         now = time.time() if connection.dialect.name == "sqlite" else float(connection.scalar(clock))
     task_ids = {row["number"]: row["task_id"] for row in inbox}
     for row in (*tasks, *outbox, *journal, *steps):
         row["task_id"] = task_ids.get(row["number"], f"number {row['number']}")
+    for task in tasks:
+        match checkpoints.get(task["number"]):
+            case {"recovery:position": {"chunks": count}}:
+                task["chunks"] = count
     return QueueRows(inbox, tasks, outbox, journal, now, steps)
 
 

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
+from recovery import handlers
 from recovery.app.task_functions import UnknownArgumentError
 from recovery.errors import InvalidEnvelope
+from recovery.model.chunks import position_in
 from recovery.model.exchange import Action, Update
+from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
 from recovery.worker import endings
 from recovery.worker.batches.merged_calls import MergedCall, check_result
 from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.slots import UnknownCodeDecliner
+
+PROGRESS_BLOCKED: Final = (
+    "The progress of {name!r} cannot be stored until it ends, because its session has written, and SQLite allows only "
+    "one writer at a time. Write after the slow work, or commit in chunks by returning recovery.NextChunk."
+)
 
 
 class Decider:
@@ -31,6 +39,8 @@ class Decider:
         self, attempt: Attempt, result: Any, raised: BaseException | None
     ) -> tuple[Ending, BaseException | None]:
         """Return the outcome to store for an attempt whose handler has ended, and the error that caused it, if any."""
+        if attempt.reports.was_progress_blocked and raised is None and not _is_chunk(attempt, result):
+            warn_once(PROGRESS_BLOCKED.format(name=attempt.callee.name))
         if isinstance(attempt, MergedCall):
             return self._decide_merged(attempt, result, raised)
         ending, error = self._ending_of(attempt, result, raised)
@@ -87,8 +97,9 @@ class Decider:
                 error = replay.error or error
             try:
                 if error is None:
-                    has_session = attempt.callee.new_session is not None
-                    return endings.committed(claim) if has_session else self.of_result(attempt, result), None
+                    if attempt.callee.new_session is not None:
+                        return endings.committed(claim, attempt.session.answer), None
+                    return self.of_result(attempt, result), None
                 if isinstance(error, UnknownArgumentError):
                     return self._unknowns.decline(claim, error.part, error.remedy, self._now()), None
                 permanent = attempt.callee.permanent
@@ -113,6 +124,12 @@ class Decider:
         if isinstance(attempt, MergedCall):
             attempt.divide_result(result, self.of_result)
             return attempt.results[0]
+        if isinstance(result, handlers.NextChunk):
+            return endings.next_chunk(attempt.claim, attempt.callee.changes_of(result), result.delay_seconds)
         if attempt.callee.batch is not None:
             check_result(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)
+
+
+def _is_chunk(attempt: Attempt, result: object) -> bool:
+    return isinstance(result, handlers.NextChunk) or position_in(attempt.claim.checkpoint) is not None

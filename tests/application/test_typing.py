@@ -36,6 +36,10 @@ recovery.Receiver.open(shema="jobs")  # refused
 app = recovery.App()
 app.around(flask.Flask("shop").app_context)
 
+@app.task(session=True)
+def backfill(session: Session, after: int = 0) -> recovery.NextChunk | None:
+    return recovery.NextChunk(after=after + 1).delayed("2s") if after < 9 else None
+
 @app.task(queue="mail", max_attempts=5, timeout_seconds=30)
 def export(user_id: int) -> None: ...
 

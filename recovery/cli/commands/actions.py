@@ -41,7 +41,9 @@ from recovery.storage.settings import is_service
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. Implied when there is no terminal.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
-FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
+FromStart = Annotated[
+    bool, typer.Option("--from-start", help="Repeat all steps or chunks, and discard the checkpoint.")
+]
 Now = Annotated[bool, typer.Option("--now", help="Skip any delay or backoff. Keys, limits and pauses still apply.")]
 ExpiresIn = Annotated[
     float | None,

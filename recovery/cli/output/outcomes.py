@@ -21,6 +21,7 @@ from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
 from recovery.worker import Outcome
 from recovery.worker.execution.attempt import Kind
+from recovery.worker.execution.state import ChunkLines
 from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool.pool import PoolConfig
 from recovery.worker.pool.processes import write_lines
@@ -40,12 +41,14 @@ class WorkReporter:
         self._describe = outcome_json if as_json else outcome_text
         self._is_silent = config.logs_json and not as_json  # The JSON log already contains the outcomes.
         self._has_times = not (config.drain or config.once or as_json)  # Only long-running workers need times.
+        self._chunk_lines = ChunkLines()
 
     def attempts_ended(self, outcomes: Sequence[Outcome]) -> None:
         if self._is_silent:
             return
         at = time.strftime("%H:%M:%S  ") if self._has_times else ""
-        lines = (f"{at}{self._describe(outcome)}\n".encode(errors="backslashreplace") for outcome in outcomes)
+        shown = filter(self._chunk_lines.is_due, outcomes)
+        lines = (f"{at}{self._describe(outcome)}\n".encode(errors="backslashreplace") for outcome in shown)
         with suppress(OSError):  # A closed terminal or a full disk must not make running attempts fail.
             write_lines(self._output, lines)
 
@@ -99,7 +102,7 @@ def outcome_json(outcome: Outcome) -> str:
 def outcome_text(outcome: Outcome) -> str:
     """Format the outcome of an attempt as text. For a failed task, add the `recovery show` command for it."""
     name = logged_name(outcome)
-    state = "waits" if outcome.kind is Kind.SUSPENDED else outcome.state
+    state = {Kind.SUSPENDED: "waits", Kind.CHUNK: "chunk"}.get(outcome.kind, outcome.state)
     text = f"{state:<7}  {name}" if outcome.function is None else f"{state:<7}  {outcome.function}() {name}"
     attempt = f"attempt {outcome.attempt}: " if outcome.attempt else ""
     text += f"  {attempt}{outcome.logged_error()}" if outcome.error else ""

@@ -141,11 +141,15 @@ class ConcernSql(Sql):
                 yield name, row.last_task_id
 
     def cut_off(self, times: int) -> Affected | None:
-        """Return the open tasks that shutdowns have interrupted at least this often."""
+        """Return the open tasks that shutdowns have interrupted at least this often since their last stored chunk."""
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_release = (journal.c.subject == TASK) & (journal.c.kind == EntryKind.RELEASED.value)
         is_shutdown = is_release & (journal.c.reason == states.WORKER_STOPPED)
+        later = journal.alias("later")
+        is_later = (later.c.number == journal.c.number, later.c.subject == TASK, later.c.fence > journal.c.fence)
+        chunk = sa.select(later.c.fence).where(*is_later, later.c.kind == EntryKind.CHUNK.value).limit(1)
+        is_shutdown &= chunk.scalar_subquery().is_(None)
         count = sa.select(sa.func.count()).where(journal.c.number == tasks.c.number, is_shutdown).scalar_subquery()
         is_frequent = sa.case((tasks.c.fence >= times, count >= times), else_=sa.false())
         open_tasks = (

@@ -232,6 +232,8 @@ def failures(state: str, tasks: Affected, behind: int = 0) -> Concern:
         command = suggested("list", state=state)
     else:
         headline = f"{tasks.total} {BAD_ENDS[state]} in the last {BAD_END_HOURS} hours"
+        if state == states.HOP_LIMIT:
+            headline += " (see max_hops and chain_tasks_max; a job that continues itself needs NextChunk)"
         command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
     groups = tasks.groups
     concern = _with_error(state, tasks._replace(error=groups[0].error) if groups else tasks, headline, command)

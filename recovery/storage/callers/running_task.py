@@ -13,6 +13,7 @@ from recovery.storage.schema import Tables
 from recovery.storage.transactions import Transactions
 
 if TYPE_CHECKING:
+    from sqlalchemy import Connection
     from sqlalchemy.orm import Session
 
 
@@ -34,6 +35,9 @@ class NotedSends(Protocol):
 
     def before_wait(self, transactions: Transactions, tables: Tables, task_id: str) -> None:
         """Store a task that is about to be awaited, if its message is only noted."""
+
+    def before_checkpoint(self, claim: Claim, connection: Connection | None) -> None:
+        """Warn if the function stores its checkpoint outside its session. `connection` is None for the queue's own."""
 
     def before_reading_duplicate(self) -> None:
         """Write the noted messages if possible, because only a write decides which of two senders is the first."""

@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet, ref
 
+from recovery.model.exchange import LOST, Updated
 from recovery.model.inputs.costs import USD_MAX, run_of_handler
 from recovery.model.logs import Log
 from recovery.model.messages import Claim
@@ -80,6 +81,7 @@ class Reports:
 
     log: Log | None = None
     stored_log: Log | None = None
+    was_progress_blocked = False
     costs: Mapping[str, float | None] | None = None
     """The cost of each run in US dollars, by run name."""
     _stored_costs: Mapping[str, float | None] | None = None
@@ -95,6 +97,10 @@ class Reports:
     def change_log(self, change: Callable[[Log], Log]) -> None:
         """Add output or progress."""
         self.log = change(self.log or Log())
+
+    def notice_blocked_progress(self) -> None:
+        """Record that progress was reported while the function's session had SQLite's write lock."""
+        self.was_progress_blocked = True
 
     def unstored_part(self, log: Log) -> Log:
         """Return the handler's log without the output that is already in the database."""
@@ -145,8 +151,8 @@ class SessionUse:
     """The engine of the function's session, if its connections must be pinged before use."""
     has_sent_commit = False
     """Whether the worker tried to commit the function's session. If so, only the task's row shows the outcome."""
-    lost_reason: str | None = None
-    """Why the task could not be finished in the session. This is no interruption: the function had already returned."""
+    answer: Updated | None = None
+    """What the task becomes if the session commits. If it is `LOST`, the session is rolled back instead."""
     discarded_count = 0
     """How many messages were rolled back with the function's session."""
     has_outside_change = False
@@ -168,9 +174,14 @@ class SessionUse:
         """Record that the function is about to get its session."""
         self.guard = guard
 
-    def notice_refused_finish(self, reason: str | None) -> None:
-        """Record that the session will not commit, because the claim has ended."""
-        self.lost_reason = reason
+    def notice_answer(self, answer: Updated) -> None:
+        """Record the answer to the result or the chunk that was written in the session."""
+        self.answer = answer
+
+    @property
+    def lost_reason(self) -> str | None:
+        """Why the task could not end in the session. This is no interruption: the function had already returned."""
+        return self.answer.reason if self.answer is not None and self.answer.state == LOST else None
 
     def before_commit(self) -> None:
         """Record that COMMIT is about to be sent, or that the task's merged call has sent it."""

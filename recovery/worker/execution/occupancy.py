@@ -166,7 +166,7 @@ class Occupancy:
             elif ending.update.then or ending.kind is not Kind.DONE or attempt.claim.message_id.startswith(CALL_PREFIX):
                 run.expect_work()
             # Any ending can unblock a task with the same key, and a draining worker might exit before it is notified.
-            if self._drain:
+            if self._drain or ending.kind is Kind.CHUNK:
                 run.expect_work()
         if settled:
             answers = [Updated(LOST, attempt.claim.fence, reason=outcomes[attempt].error) for attempt in settled]

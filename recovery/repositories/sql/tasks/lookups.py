@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -79,15 +78,6 @@ class LookupSql(Sql):
         is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
         running = sa.select(inbox.c.task_id).where(is_named, is_running)
         return set(self.execute(running, **among_parameter("task_ids", task_ids)).scalars())
-
-    def checkpoint_of(self, task_id: str) -> Any:
-        """Return the checkpoint of a task, or None."""
-        checkpoints = self.tables.checkpoints
-        inbox = self.tables.inbox
-        number = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).scalar_subquery()
-        return json.loads(
-            self.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == number)).scalar() or "null"
-        )
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
         """Check that `by` may act on a task, for example cancel it. Return their name for the journal (clause 6.6).
