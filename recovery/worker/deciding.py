@@ -13,7 +13,8 @@ from recovery.model.exchange import Action, Update
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
 from recovery.worker import endings
-from recovery.worker.batches.merged_calls import MergedCall, check_result
+from recovery.worker.batches.merged_calls import MergedCall, NotForAll
+from recovery.worker.batches.results import error_of_call, values_of
 from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.slots import UnknownCodeDecliner
@@ -41,8 +42,20 @@ class Decider:
         """Return the outcome to store for an attempt whose handler has ended, and the error that caused it, if any."""
         if attempt.reports.was_progress_blocked and raised is None and not _is_chunk(attempt, result):
             warn_once(PROGRESS_BLOCKED.format(name=attempt.callee.name))
+        if attempt.callee.batch is None:
+            return self._decide_single(attempt, result, raised)
+        raised = error_of_call(attempt, result) if raised is None else raised
         if isinstance(attempt, MergedCall):
-            return self._decide_merged(attempt, result, raised)
+            ending, error = self._decide_merged(attempt, result, raised)
+        else:
+            ending, error = self._decide_single(attempt, result, raised)
+        if raised is not None and attempt.interruption is None and not isinstance(raised, NotForAll):
+            ending.may_be_outage = endings.may_be_outage(raised, attempt.callee.permanent)
+        return ending, error
+
+    def _decide_single(
+        self, attempt: Attempt, result: Any, raised: BaseException | None
+    ) -> tuple[Ending, BaseException | None]:
         ending, error = self._ending_of(attempt, result, raised)
         ending.discarded_count = attempt.session.discarded_count
         ending.has_outside_change = attempt.session.has_outside_change
@@ -102,15 +115,7 @@ class Decider:
                     return self.of_result(attempt, result), None
                 if isinstance(error, UnknownArgumentError):
                     return self._unknowns.decline(claim, error.part, error.remedy, self._now()), None
-                permanent = attempt.callee.permanent
-                ending = endings.of_error(
-                    claim,
-                    error,
-                    backoff,
-                    is_stopping=attempt.should_stop(),
-                    permanent=permanent,
-                    secrets=attempt.secrets,
-                )
+                ending = self._of_error(attempt, error)
                 if attempt.runs_despite_pause and ending.names_time:
                     ending.update = endings.uncounted(ending.update)
             except InvalidEnvelope as refusal:
@@ -122,13 +127,27 @@ class Decider:
     def of_result(self, attempt: Attempt, result: Any) -> Ending:
         """Validate and encode a handler's result. Raises InvalidEnvelope."""
         if isinstance(attempt, MergedCall):
-            attempt.divide_result(result, self.of_result)
-            return attempt.results[0]
+            return attempt.divide_result(result, self._of_part)
         if isinstance(result, handlers.NextChunk):
             return endings.next_chunk(attempt.claim, attempt.callee.changes_of(result), result.delay_seconds)
         if attempt.callee.batch is not None:
-            check_result(attempt, result)
+            result = values_of(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)
+
+    def _of_part(self, member: Attempt, part: Any) -> Ending:
+        if isinstance(part, BaseException):
+            return self._of_error(member, part)
+        return endings.of_result(member.claim, part, self._settings, member.callee.handler)
+
+    def _of_error(self, attempt: Attempt, error: BaseException) -> Ending:
+        return endings.of_error(
+            attempt.claim,
+            error,
+            attempt.callee.backoff,
+            is_stopping=attempt.should_stop(),
+            permanent=attempt.callee.permanent,
+            secrets=attempt.secrets,
+        )
 
 
 def _is_chunk(attempt: Attempt, result: object) -> bool:

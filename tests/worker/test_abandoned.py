@@ -177,6 +177,19 @@ def test_4_40_hooks_take_turns_within_their_priority(exports, clock, slots):
     assert len(tasks) == 18
 
 
+@pytest.mark.parametrize("slots", [1, 4])
+def test_4_40_behind_higher_priorities_hooks_get_one_start_in_four(exports, slots):
+    exports.run()
+    for _ in range(8):
+        exports.cancelled("unwanted")
+    for _ in range(16):
+        exports.send("urgent", priority=1)
+    claims = []
+    Worker(exports.queue, exports.app, slots=slots, on_claim=claims.append).run(drain=True)
+    hooks = [claim.queue.endswith(".abandoned") for claim in claims if claim][:16].count(True)
+    assert hooks == 4 or (slots, hooks) == (4, 3)  # The fourth can be the last task of a claim of several.
+
+
 def test_4_40_hooks_that_appear_during_a_slow_task_all_run_after_it(exports, clock):
     order = []
 

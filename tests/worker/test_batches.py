@@ -7,7 +7,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
+from copy import copy
 from dataclasses import dataclass
+from datetime import date
 from typing import Annotated
 
 import pytest
@@ -720,3 +722,129 @@ def test_4_42_run_request_waits_for_the_end_of_a_postponement(queue, way):
     double = doubling(way, calls, is_busy_at_first)
     way.app.handler("campaign")(lambda payload, task: task.call(double.message([4])))
     assert run_request(queue, way.app, queue.send("campaign", {}).task_id).result == [8]
+
+
+def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way):
+    @way.task(batch=10)
+    def weekdays(days: list[date]):
+        days.sort()
+        return {day: day.weekday() for day in [*days, date.max] if day.day != 9}
+
+    queue.send_all([weekdays.message([date(2024, 1, day) for day in days]) for days in ([3, 1], [2], [3], [9])])
+    run_claimable(queue, way.app)
+    assert column(queue, "result") == [[2, 0], [1], [2], None]
+    assert "lacks 1 of 1 items" in column(queue, "reason")[3]
+
+
+@plain
+def test_4_41_unhashable_items_need_a_list(queue, way):
+    queue.send(way.task(batch=10, name="rows")(lambda rows: {1: 2}).message([{"id": 1}]))
+    run_claimable(queue, way.app)
+    assert "needs a list" in column(queue, "reason")[0]
+
+
+def test_4_41_an_exception_as_a_value_ends_only_its_own_task(queue, way):
+    values = [ValueError("bad"), "good", Permanent("never"), Later(60)]
+    calls = []
+    failures = []
+    way.app.on_failure(lambda error, claim: failures.append(error))
+    send_each(queue, way.task(batch=10, name="mixed")(lambda numbers: calls.append(numbers) or values), range(4))
+    run_claimable(queue, way.app)
+    assert column(queue, "state") == ["pending", "done", "failed", "pending"]
+    assert (column(queue, "attempts"), len(calls), set(failures)) == ([1, 1, 1, 0], 1, {values[0], values[2]})
+
+
+@plain
+@pytest.mark.parametrize(("error", "call_count"), [(ConnectionError, 7), (Permanent, 1), (Postponed, 1)])
+def test_4_41_only_errors_that_can_be_retried_count_as_raised_by_the_call(queue, way, error, call_count):
+    calls = []
+
+    @way.task(batch=10)
+    def fetch(numbers):
+        calls.append(numbers)
+        return {number: error() for number in numbers}
+
+    send_each(queue, fetch, range(4))
+    run_claimable(queue, way.app)
+    assert len(calls) == call_count
+    assert set(column(queue, "state")) == {"failed" if error is Permanent else "pending"}
+
+
+def test_4_41_with_a_session_an_exception_as_a_value_rolls_the_call_back(shop):
+    @shop.task(batch=10, permanent=ValueError)
+    def reward(session, numbers: list[int]):
+        session.add_all(Point(order_id=number) for number in numbers)
+        return [ValueError() if number == 1 else None for number in numbers]
+
+    send_each(shop.queue, reward, range(3))
+    run_claimable(shop.queue, shop.app)
+    assert (column(shop.queue, "state"), sorted(shop.points())) == (["done", "failed", "done"], [0, 2])
+
+
+@plain
+@pytest.mark.parametrize("has_ids", [True, False])
+def test_4_42_a_split_that_repeats_sends_causes_a_warning(queue, way, caplog, has_ids):
+    def mail(numbers):
+        for number in numbers:
+            queue.send("mail", {"share": 1 / number}, message_id=str(number) if has_ids else None)
+
+    send_each(queue, doubling(way, [], mail), [1, 2, 0])
+    run_claimable(queue, way.app)
+    assert caplog.text.count("session=True, or give each send a message_id") == (not has_ids)
+
+
+@plain
+@pytest.mark.parametrize(("running", "factors", "cause"), [(2, 1, "running=2"), (None, 10, "'factor'"), (20, 2, None)])
+def test_4_43_small_calls_cause_a_warning_with_their_cause(live_queue, way, caplog, running, factors, cause):
+    double = doubling(way, [], batch=20)
+    live_queue.limit("default", running=running)
+    live_queue.send_all([double.message([number], number % factors) for number in range(20)])
+    run_claimable(live_queue, way.app)
+    assert [cause in text for text in caplog.messages if "far below" in text] == [True] * bool(cause)
+
+
+@plain
+def test_4_46_calls_that_keep_losing_a_task_get_smaller(shop):
+    sizes = []
+
+    @shop.task(batch=16)
+    def reward(session, numbers: list[int]):
+        sizes.append(len(numbers))
+        if len(sizes) <= 3:
+            shop.queue.cancel(sent(shop.queue)[numbers[0]].task_id)
+
+    send_each(shop.queue, reward, range(16))
+    run_claimable(shop.queue, shop.app)
+    assert (sizes[:4], column(shop.queue, "state").count("done")) == ([16, 15, 7, 3], 13)
+
+
+@only_sqlite
+@pytest.mark.parametrize(("error", "waits"), [(OSError(), True), (Permanent(), False), (handlers.Retry(), False)])
+def test_4_46_only_a_possible_outage_stops_the_splitting(queue, way, error, waits):
+    def refuse(numbers):
+        raise copy(error)
+
+    def report(outcome):
+        outcomes.append(outcome)
+        if len(outcomes) == 32:
+            worker.stop()
+
+    outcomes = []
+    send_each(queue, doubling(way, [], refuse, batch=32), range(32))
+    worker = Worker(queue, way.app, report=report)
+    worker.run()
+    untried = column(queue, "attempts").count(0)
+    assert untried >= 24 if waits else untried == 0
+
+
+@plain
+def test_4_40_slow_hooks_take_turns_with_batches(queue, way, clock):
+    order = []
+    double = doubling(way, [], lambda numbers: order.append("b"), batch=2)
+    double.on_abandoned(lambda task: order.append("h") or clock.advance(2))
+    run_claimable(queue, way.app)
+    for number in range(4):
+        queue.cancel(queue.send(double.message([number])).task_id)
+    send_each(queue, double, range(6))
+    outcomes = run_claimable(queue, way.app)
+    assert ("".join(order), sum(outcome.is_put_off for outcome in outcomes)) == ("hbhbhbh", 2)

@@ -5,9 +5,11 @@ Threads and asyncio tasks that copy a task's context keep these values, even aft
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Protocol
 
+from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
 from recovery.storage.schema import Tables
 from recovery.storage.transactions import Transactions
@@ -22,6 +24,9 @@ class WriteWatcher(Protocol):
 
     def on_finish(self, claim: Claim) -> None:
         """Record that the running code has called `finish` itself."""
+
+    def before_send(self, messages: Sequence[NewMessage]) -> None:
+        """Record that the running code is sending these messages."""
 
     def after_write(self, session: Session) -> None:
         """Record that the queue has written in this session, which still has to commit."""

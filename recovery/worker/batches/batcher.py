@@ -1,14 +1,16 @@
 """Holds the claimed tasks of a function with `batch=` until a slot is free, and decides which share a call.
 
-See clauses 4.41 to 4.43.
+See clauses 4.41 to 4.43, and 4.46.
 """
 
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from typing import Final
 
 from recovery.model.encoding.canonical import canonical_json
@@ -16,7 +18,10 @@ from recovery.model.messages import FUNCTION_KEY
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
 from recovery.storage.settings import checked_backoff
+from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
+from recovery.worker.batches.outages import Outages
+from recovery.worker.batches.small_calls import SmallCalls
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.gate import max_attempts_of
@@ -26,10 +31,7 @@ WAIT_SECONDS_MAX: Final = 1.0
 """How long a claimed task may wait for its first call before it is left to other workers."""
 GROW_AFTER_SECONDS: Final = 10.0
 """How long a worker keeps its claims smaller after it has had to release tasks."""
-SMALLER_SECONDS: Final = 600.0
-"""How long calls stay smaller after one has timed out."""
 NEEDLESS_FAILURES_MAX: Final = 3
-POSTPONEMENTS_MAX: Final = 3
 LABELS_MAX: Final = 50_000
 RAISED_ALONE: Final = "raised alone"
 """The label of a task whose last attempt failed by an exception of its own, as every task does during an outage."""
@@ -63,6 +65,7 @@ class _Postponements:
     """The label of tasks that were postponed together, with how often that has happened in a row."""
 
     count: int
+    task_count: int
 
 
 class Batcher:
@@ -82,8 +85,12 @@ class Batcher:
         self._begun: deque[Sequence[Attempt]] = deque()
         """The parts of split calls. They run first, and are never released for being late."""
         self._new: deque[Sequence[Attempt]] = deque()
-        self._claimed_at = self._shrunk_at = self._timed_out_at = -math.inf
-        self._items_max = callee.batch or 0
+        self._cut_off: Sequence[Attempt] = ()
+        """The tasks for which the last call was too small."""
+        self._claimed_at = self._shrunk_at = -math.inf
+        self._size = CallSize(callee.batch or 0, callee.timeout_seconds)
+        self._small_calls = SmallCalls(queue, callee)
+        self.outages = Outages(callee.batch or 0)
         self._needed_size = tasks_max
         """How much of the last claim would have been enough for its largest call."""
         self._labels: OrderedDict[str, object] = OrderedDict()
@@ -99,13 +106,18 @@ class Batcher:
         """Return when the tasks that have not begun must be released, or infinity if there are none."""
         return self._claimed_at + WAIT_SECONDS_MAX if self._new else math.inf
 
-    def add(self, attempts: Sequence[Attempt], now: float, *, is_failing: bool) -> None:
+    def add(self, attempts: Sequence[Attempt], now: float, *, is_failing: bool, is_limited: bool) -> None:
         """Sort newly claimed tasks into calls, in the order of the claim. In a failing queue, retries run alone."""
+        is_cut_by_limit = is_limited and len(attempts) < self.claim_size
         if now >= self._shrunk_at + GROW_AFTER_SECONDS:
             self.claim_size = min(2 * self.claim_size, self._tasks_max)
-        if now >= self._timed_out_at + SMALLER_SECONDS:
-            self._items_max = self._callee.batch or 0
         self._claimed_at = now
+        groups = self._grouped(attempts, is_failing=is_failing)
+        self._needed_size = attempts.index(max(groups, key=len)[-1]) + 1 if groups[1:] else self._tasks_max
+        self._new += groups
+        self._small_calls.notice(groups, is_cut_by_limit=is_cut_by_limit)
+
+    def _grouped(self, attempts: Sequence[Attempt], *, is_failing: bool) -> list[list[Attempt]]:
         groups: list[list[Attempt]] = []
         open_groups: dict[Identity, list[Attempt]] = {}
         free_items: dict[Identity, int] = {}
@@ -118,14 +130,13 @@ class Batcher:
             identity = self._identity(attempt)
             if attempt.item_count > free_items.get(identity, -1) or len(open_groups[identity]) == self._tasks_max:
                 open_groups[identity] = []
-                free_items[identity] = self._items_max
+                free_items[identity] = self._callee.batch or 0
                 groups.append(open_groups[identity])
             open_groups[identity].append(attempt)
             free_items[identity] -= attempt.item_count
-        self._needed_size = attempts.index(max(groups, key=len)[-1]) + 1
-        self._new += groups
         if len({identity[:-1] for identity in open_groups}) < len(open_groups):
             warn_once(CARRIED_APART.format(name=self._callee.name))
+        return groups
 
     def _may_merge(self, attempt: Attempt) -> bool:
         """Return whether a task can afford to lose this attempt to another task's timeout or crash."""
@@ -147,10 +158,44 @@ class Batcher:
     def next_call(self, now: float, *, is_fresh: bool) -> Attempt:
         """Remove the next group, and return the attempt that runs it. `is_fresh` if it was claimed just now."""
         has_waited = bool(self._begun) or not is_fresh
-        members = (self._begun or self._new).popleft()
+        probe = self._take_probe() if self.outages.needs_probe else None
+        self.outages.begin_call(probe)
+        members = self._take_members(self._size.items(now)) if probe is None else [probe]
         for member in members:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
         return MergedCall(members, now) if len(members) > 1 else members[0]
+
+    def _take_members(self, items_max: int) -> Sequence[Attempt]:
+        groups = self._begun or self._new
+        group = groups.popleft()
+        count = max(1, bisect_right(list(accumulate(member.item_count or 0 for member in group)), items_max))
+        self._cut_off = group[count:]
+        if self._cut_off:
+            groups.appendleft(self._cut_off)
+        return group[:count]
+
+    def _take_probe(self) -> Attempt | None:
+        """Remove the newest task from the split calls. It is the least likely to belong to a run of bad records."""
+        candidates = [member for group in self._begun for member in group]
+        probe = max(reversed(candidates), key=lambda member: member.claim.received_at or 0.0, default=None)
+        others = ([member for member in group if member is not probe] for group in self._begun)
+        self._begun = deque(filter(None, others))
+        return probe
+
+    def notice_call(self, call: Attempt, ending: Ending, now: float) -> None:
+        """Adapt the next calls to the way in which this one has ended."""
+        items = call.item_count or 0
+        if ending.kind is Kind.DONE:
+            self._size.notice_success(items, max(each.item_count or 0 for each in call.members), now - call.began_at)
+            self._rejoin_if_innocent(call)
+        if not isinstance(call, MergedCall):
+            return
+        for member in call.errors:
+            self._label(member, (RAISED_ALONE, member.claim.attempt))
+        if call.doubted and call.results:
+            self._size.notice_loss(items, now)
+        elif call.interrupts.has_timed_out() and ending.kind is Kind.FAILED and self._size.notice_timeout(items, now):
+            warn_once(TIMED_OUT.format(name=self._callee.name))
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
         """Let the tasks of a call run again, in smaller calls. Return those that have lost their claims instead."""
@@ -166,25 +211,31 @@ class Batcher:
                 self._begun.appendleft(members)
         return lost
 
-    def notice_postponement(self, call: MergedCall) -> None:
+    def notice_postponement(self, call: Attempt) -> Sequence[Attempt]:
         """Halve a call that keeps being postponed, so that one bad item cannot hold up the other tasks for ever.
 
-        Halving it at once would multiply the requests to a provider that is merely enforcing its rate limit.
+        Halving it at once would multiply the requests to a provider that is merely enforcing its rate limit. So
+        would separating it from the tasks that were cut off it. Remove and return those, to be postponed with it.
         """
+        self._size.notice_postponement(call.item_count or 0)
+        rest = self._new.popleft() if self._new and self._new[0] is self._cut_off else ()
+        members = [*call.members, *rest]
+        if not (middle := len(members) // 2):
+            return rest
         label = self._labels.get(call.members[0].claim.task_id)
         count = 1 + (label.count if isinstance(label, _Postponements) else 0)
-        for part in [call.members] if count < POSTPONEMENTS_MAX else call.parts():
-            postponements = _Postponements(count % POSTPONEMENTS_MAX)
+        for part in [members] if count < POSTPONEMENTS_MAX else [members[:middle], members[middle:]]:
+            postponements = _Postponements(count % POSTPONEMENTS_MAX, len(part))
             for member in part:
                 self._label(member, postponements)
+        return rest
 
-    def notice_timeout(self, call: MergedCall, now: float) -> None:
-        """Halve the size of the next calls, because this one may have been too large for its timeout."""
-        half = (call.item_count or 0) // 2
-        if half >= self._items_max // 4:  # A call that was far from full has timed out for another reason.
-            self._items_max = min(self._items_max, half)
-            self._timed_out_at = now
-            warn_once(TIMED_OUT.format(name=self._callee.name))
+    def _rejoin_if_innocent(self, call: Attempt) -> None:
+        """Merge postponed tasks again if a call that was postponed has now succeeded, since no item was to blame."""
+        label = self._labels.get(call.claim.task_id)
+        if isinstance(label, _Postponements) and label.count and label.task_count == len(call.members):
+            self._labels = OrderedDict(pair for pair in self._labels.items() if not isinstance(pair[1], _Postponements))
+            self._new = deque(self._grouped([attempt for group in self._new for attempt in group], is_failing=False))
 
     def _label(self, attempt: Attempt, label: object) -> None:
         self._labels[attempt.claim.task_id] = label
@@ -200,9 +251,10 @@ class Batcher:
         self._new.clear()
         return attempts
 
-    def take_begun(self) -> list[Attempt]:
-        """Remove and return the tasks of split calls."""
-        attempts = [attempt for group in self._begun for attempt in group]
+    def take_all(self) -> list[Attempt]:
+        """Remove and return all waiting tasks, including those of split calls."""
+        attempts = [attempt for group in (*self._begun, *self._new) for attempt in group]
+        self._new.clear()
         self._begun.clear()
         return attempts
 

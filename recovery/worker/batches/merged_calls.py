@@ -1,27 +1,23 @@
-"""A call of a function with `batch=` that runs several tasks, and succeeds for all or for none (clause 4.42)."""
+"""A call of a function with `batch=` that runs several tasks (clause 4.42)."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from operator import is_not
 from typing import Any, Final
 
 from recovery import handlers
-from recovery.errors import InvalidEnvelope
 from recovery.model.exchange import LOST, Exchange
 from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.storage.log import warn_once
 from recovery.worker import endings
+from recovery.worker.batches.results import errors_in, values_of
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 
-WRONG_RESULT: Final = (
-    "{name} has batch=, so it must return None, or a list with one value for each item. It returned {returned}."
-)
-REORDERED: Final = (
-    "{name} reordered its list of items, so its results cannot be matched to their tasks, which now run one by one. "
-    "Sort a copy with sorted(), and return the results in the order of the list."
+SENDS_AGAIN: Final = (
+    "A call of {name} sent tasks and then failed. Its items now run again in smaller calls, which send those tasks "
+    "again. Use session=True, or give each send a message_id."
 )
 
 
@@ -39,7 +35,7 @@ class MergedCall(Attempt):
     needs_renewal = False
     is_split = False
     """Whether the call has ended without an outcome for its tasks, so that they must run again."""
-    is_postponed = False
+    _has_sent_without_id = False
     error_origin: str | None = None
     """The class and location of the exception that split the call, if there was one."""
 
@@ -57,33 +53,36 @@ class MergedCall(Attempt):
         """The attempts that could not be finished, and whose claims have probably been lost."""
         self.results: list[Ending] = []
         """The outcome of each task, once the function has returned a valid result."""
-        self._items: list[Any] = []
-        self._items_before: list[Any] = []
+        self.errors: dict[Attempt, BaseException] = {}
+        """The exceptions that the function has returned for single tasks."""
 
     @property
     def members(self) -> Sequence[Attempt]:
         return self._members
 
-    def notice_arguments(self, args: list[Any], kwargs: dict[str, Any]) -> None:
-        """Also remember the order of the list that the function receives."""
-        super().notice_arguments(args, kwargs)
-        self._items = args[0] if args else kwargs[str(self.callee.list_name)]
-        self._items_before = list(self._items)
+    def divide_result(self, result: Any, ending_of: Callable[[Attempt, Any], Ending]) -> Ending:
+        """Give each task its part of the result, and return the outcome that counts for pauses.
 
-    def divide_result(self, result: Any, ending_of: Callable[[Attempt, Any], Ending]) -> None:
-        """Give each task its part of the function's result, in `results`. Raises InvalidEnvelope."""
-        check_result(self, result)
-        is_reordered = len(self._items) == len(self._items_before) and any(map(is_not, self._items, self._items_before))
-        if result is not None and is_reordered and set(map(id, self._items)) == set(map(id, self._items_before)):
-            warn_once(REORDERED.format(name=self.callee.name))
-            raise InvalidEnvelope(REORDERED.format(name=self.callee.name), field="result")
+        Raises InvalidEnvelope.
+        """
+        values = values_of(self, result)
         results = []
+        failed = {}
         start = 0
         for member in self._members:
             end = start + (member.item_count or 0)
-            results.append(ending_of(member, None if result is None else result[start:end]))
+            part = None if values is None else values[start:end]
+            if errors := errors_in(part):
+                failed[member] = errors[0]
+            results.append(ending_of(member, errors[0] if errors else part))
             start = end
         self.results = results
+        self.errors = failed
+        return max(results, key=lambda ending: (ending.pause is not None, ending.kind is Kind.DONE))
+
+    def notice_send(self) -> None:
+        """Record that the function has sent a message which another call would send again."""
+        self._has_sent_without_id = True
 
     def notice_refusal(self, refusal: Ending) -> None:
         """If the gate has found claims lost, let the other tasks run without those."""
@@ -109,9 +108,10 @@ class MergedCall(Attempt):
 
     def notice_end(self, error: BaseException | None, *, is_interrupted: bool) -> None:
         """Decide whether the tasks must run again in smaller calls, or else share the outcome of this one."""
-        self.is_postponed = endings.is_postponement(error)
         # Once COMMIT has been sent, another call could store the effects twice.
-        self.is_split = not (is_interrupted or self.session.has_sent_commit or self.is_postponed)
+        self.is_split = not (is_interrupted or self.session.has_sent_commit or endings.is_postponement(error))
+        if self.is_split and self._has_sent_without_id and self.callee.new_session is None:
+            warn_once(SENDS_AGAIN.format(name=self.callee.name))
         if self.is_split and error is not None and not isinstance(error, NotForAll):
             self.error_origin = handlers.origin(error)
 
@@ -125,21 +125,9 @@ class MergedCall(Attempt):
 
     def member_endings(self, ending: Ending) -> list[Ending]:
         """Return the outcome of each task of a call that was not split, given the outcome of the call."""
-        if self.results and ending is self.results[0]:
+        if any(ending is result for result in self.results):
             return self.results
         return [
             replace(ending, update=ending.update and replace(ending.update, claim=member.claim))
             for member in self._members
         ]
-
-
-def check_result(attempt: Attempt, result: Any) -> None:
-    """Raise InvalidEnvelope unless a function with `batch=` has returned None, or one value for each of its items."""
-    if result is None or (isinstance(result, list) and attempt.item_count in (None, len(result))):
-        return
-    returned = f"an object of type {type(result).__name__}"
-    if hasattr(result, "tolist"):
-        returned += ", so call its tolist()"
-    if isinstance(result, list):
-        returned = f"a list of {len(result)} for a list of {attempt.item_count}"
-    raise InvalidEnvelope(WRONG_RESULT.format(name=attempt.callee.name, returned=returned), field="result")

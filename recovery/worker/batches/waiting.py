@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from recovery.model.exchange import Declined
 from recovery.worker import endings
 from recovery.worker.batches.batcher import Batcher
 from recovery.worker.batches.merged_calls import MergedCall
-from recovery.worker.execution.attempt import Attempt, Ending, Kind
+from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.state import RunState, WorkerState
 from recovery.worker.pool.ledger import Ledger
@@ -25,12 +26,14 @@ class Batches:
         on_outcomes: Callable[[Mapping[Attempt, Ending]], None],
         *,
         is_inline: bool,
+        may_wait: bool,
     ) -> None:
         self._state = state
         self._run = run
         self._ledger = ledger
         self._on_outcomes = on_outcomes
         self._is_inline = is_inline
+        self._may_wait = may_wait
         self._just_filled: Collection[Batcher] = ()
 
     def hold(self, attempts: Sequence[Attempt], now: float) -> list[Attempt]:
@@ -43,7 +46,12 @@ class Batches:
             (others if batcher is None else to_merge.setdefault(batcher, [])).append(attempt)
         for batcher, claimed in to_merge.items():
             queue = claimed[0].claim.queue
-            batcher.add(claimed, now, is_failing=slots_of[queue].health[queue].is_failing)
+            batcher.add(
+                claimed,
+                now,
+                is_failing=slots_of[queue].health[queue].is_failing,
+                is_limited=queue in self._state.limited_queues,
+            )
         self._just_filled = to_merge
         return others
 
@@ -54,7 +62,7 @@ class Batches:
         for slots, batcher in state.batchers.items():
             # If calls cannot overlap, return to the loop after each, so that its outcomes are stored.
             is_sequential = self._is_inline or not state.renews_claims
-            while slots.free > 0 and batcher.has_tasks() and not state.stopping:
+            while slots.free > 0 and batcher.has_tasks() and batcher.outages.probe is None and not state.stopping:
                 if is_sequential and (calls or self._run.running):
                     break
                 now = state.now()
@@ -63,6 +71,7 @@ class Batches:
                     calls.append(call)
                     continue
                 slots.vacate(call, refusal, now, counts_failures=False)
+                batcher.outages.notice_end(call, refusal, now)
                 refusals = call.member_endings(refusal) if isinstance(call, MergedCall) else [refusal]
                 if slots.queues[0] not in slots.unpaused_queues(now):  # Stay ahead of the tasks that caused the pause.
                     refusals = [endings.unbegun(member.claim) for member in call.members]
@@ -73,14 +82,28 @@ class Batches:
 
     def collect(self, batcher: Batcher, call: Attempt, ending: Ending) -> None:
         """Give each task of a call that has ended its outcome, or let the tasks run again if the call was split."""
-        if not isinstance(call, MergedCall):
+        now = self._state.now()
+        slots = self._state.slots_of[call.claim.queue]
+        is_hook = call.callee is not slots.merging
+        if not is_hook:
+            batcher.notice_call(call, ending, now)
+        if isinstance(call, MergedCall):
+            self._collect_merged(batcher, call, ending)
+        else:
             self._end(batcher, {call: ending})
-            return
+        if ending.pause is not None and not is_hook:
+            self._put_behind(batcher, batcher.notice_postponement(call), str(ending.pause), 0.0)
+        may_wait = self._may_wait and slots.pause_after and not is_hook
+        if may_wait and (seconds := batcher.outages.notice_end(call, ending, now)):
+            reason = f"Calls keep failing, even with a single task: {ending.error}."
+            slots.wait_out(call, reason, seconds, now)
+            self._put_behind(batcher, batcher.take_all(), reason, seconds)
+
+    def _put_behind(self, batcher: Batcher, rest: Sequence[Attempt], reason: str, seconds: float) -> None:
+        self._end(batcher, {each: endings.declined(each.claim, Declined.PAUSED, reason, seconds) for each in rest})
+
+    def _collect_merged(self, batcher: Batcher, call: MergedCall, ending: Ending) -> None:
         self._run.attempts.remove(call)
-        if call.is_postponed:
-            batcher.notice_postponement(call)
-        elif call.interrupts.has_taken_effect() and ending.kind is Kind.FAILED:
-            batcher.notice_timeout(call, self._state.now())
         if not call.is_split:
             outcomes = dict(zip(call.members, call.member_endings(ending), strict=True))
         else:
@@ -103,7 +126,7 @@ class Batches:
             if state.stopping or (now >= batcher.late_at() and state.renews_claims):
                 self._end(batcher, {each: endings.unbegun(each.claim) for each in batcher.take_unbegun(now)})
             if state.stopping:
-                self._end(batcher, {each: endings.stopped(each.claim) for each in batcher.take_begun()})
+                self._end(batcher, {each: endings.stopped(each.claim) for each in batcher.take_all()})
         return self.late_at() < math.inf
 
     def late_at(self) -> float:

@@ -33,6 +33,9 @@ class UserCode:
     has_returned = False
     has_returned_coroutine = False
     """Whether the handler turned out to be async, behind a synchronous decorator."""
+    items: list[Any] | None = None
+    """The list that a function with `batch=` has got, and may have changed."""
+    original_items: tuple[Any, ...] = ()
     _around_errors: tuple[Exception, ...] = ()
 
     def __init__(self) -> None:
@@ -52,6 +55,11 @@ class UserCode:
         """Record that this thread is about to call the user's code."""
         self.thread_id = threading.get_ident()
         self._entered.append(True)
+
+    def notice_items(self, items: list[Any]) -> None:
+        """Record the list that a function with `batch=` is about to get."""
+        self.items = items
+        self.original_items = tuple(items)
 
     def notice_coroutine(self) -> None:
         """Record that a plain handler has returned a coroutine."""

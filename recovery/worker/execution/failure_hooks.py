@@ -21,6 +21,7 @@ from recovery.queue import Queue
 from recovery.storage.log import warn_once
 from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.worker import endings
+from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.handler_threads import (
@@ -78,11 +79,11 @@ class Failures:
 
         `variables` was copied when the handler ended, before the `App.around` context managers exited.
         """
-        if attempt.is_merged:  # The hooks run later, for each of its tasks that turns out to have failed.
-            if error is not None:
-                for member in attempt.members:
-                    self._in_doubt[member] = error
-                    self._contexts[member] = None if variables is None else variables.copy()  # One for each thread.
+        if isinstance(attempt, MergedCall):  # The hooks run later, for each of its tasks that turns out to have failed.
+            errors = attempt.errors if error is None else dict.fromkeys(attempt.members, error)
+            self._in_doubt.update(errors)
+            for member in errors:
+                self._contexts[member] = None if variables is None else variables.copy()  # A context fits one thread.
             return None
         self._contexts[attempt] = variables
         if error is None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from recovery.model.exchange import Exchange, Exchanged
+from recovery.model.exchange import STARTS_BETWEEN_HOOKS, Exchange, Exchanged
 from recovery.model.validation import BATCH_MAX
 
 HOOK_QUEUE_SUFFIX: Final = ".abandoned"
@@ -24,6 +24,7 @@ class _Turn:
     """After a slow task, the hooks get every free slot until this time. Otherwise each would wait for a task."""
     may_be_kept: bool = True
     """False until another task has started since the hooks last kept their turn."""
+    starts_since_hook: int = 0
 
 
 class HookTurns:
@@ -43,6 +44,10 @@ class HookTurns:
         turns = {queue: self._turns[queue] for queue in self.waiting}
         return {queue: BATCH_MAX if now < turn.kept_until else int(turn.is_hooks_turn) for queue, turn in turns.items()}
 
+    def starts_since_hook(self) -> dict[str, int]:
+        """Return the value for `Exchange.starts_since_hook`."""
+        return {queue: self._turns[queue].starts_since_hook for queue in self.waiting}
+
     def notice_end(self, queue: str, ran_seconds: float, now: float) -> None:
         """After a task, give its queue's hooks priority for as long as that task ran, up to a limit."""
         if self._turns and (turn := self._turns.get(queue + HOOK_QUEUE_SUFFIX)) is not None and turn.may_be_kept:
@@ -60,6 +65,8 @@ class HookTurns:
             for queue in hook_queues:
                 turn = self._turns[queue]
                 turn.may_be_kept |= others > 0
+                starts = turn.starts_since_hook + others - STARTS_BETWEEN_HOOKS * claimed[queue]
+                turn.starts_since_hook = max(0, min(starts, STARTS_BETWEEN_HOOKS)) if queue in self.waiting else 0
                 if claimed[queue] != others:
                     turn.is_hooks_turn = claimed[queue] < others
             self.waiting -= hook_queues

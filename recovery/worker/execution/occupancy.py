@@ -53,7 +53,14 @@ class Occupancy:
         self._spacing = Spacing()
         self._late_failures = deque() if failures is None else failures.late
         self._late_hooks: set[Attempt] = set()
-        self.batches = Batches(state, run, observers.ledger, self._add_outcomes, is_inline=runner.threads.is_inline)
+        self.batches = Batches(
+            state,
+            run,
+            observers.ledger,
+            self._add_outcomes,
+            is_inline=runner.threads.is_inline,
+            may_wait=not self._is_brief,
+        )
         self.ended: deque[Attempt] = deque()
         """The attempts that have ended and still hold their slots. Any thread may append one, without the lock."""
 

@@ -148,6 +148,7 @@ class Planner:
             exchange.demands = self._demands_for_once(queues)
         if state.hook_turns.waiting:
             exchange.hook_turns = state.hook_turns.head_starts(now)
+            exchange.starts_since_hook = state.hook_turns.starts_since_hook()
         if self._isolation is not Isolation.NONE and queues:
             exchange.isolated_from = queues
             has_waiting = any(batcher.has_tasks() for batcher in state.batchers.values())
@@ -202,7 +203,8 @@ class Planner:
         slots_of = self._state.slots_of
         claimed = Counter(claim.queue for claim in answer.claims)
         limited = set(answer.limited)
-        self._found_empty.update(slots_of[demand.queues[0]] for demand in exchange.demands)
+        asked = {slots_of[demand.queues[0]] for demand in exchange.demands}
+        self._found_empty.update(slots for slots in asked if not slots.notice_claim(claimed))
         for demand in exchange.demands:
             if sum(claimed[queue] for queue in demand.queues) == demand.limit or not limited.isdisjoint(demand.queues):
                 self._found_empty.discard(slots_of[demand.queues[0]])

@@ -19,8 +19,10 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.app.session_sends import task_session
+from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
 from recovery.storage.callers.async_sessions import proxy_of
+from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
 
@@ -99,6 +101,12 @@ class OwnWrites:
         """Record that the handler has called `finish`, if that was for its own task."""
         if isinstance(attempt := handlers.current.get(), Attempt) and attempt.claim.task_id == claim.task_id:
             attempt.session.notice_own_finish()
+
+    def before_send(self, messages: Sequence[NewMessage]) -> None:
+        """Tell a merged call if nothing would recognize one of these messages when it is sent again."""
+        call = handlers.current.get()
+        if isinstance(call, MergedCall) and any(each.has_random_id and not each.if_open for each in messages):
+            call.notice_send()
 
     def after_write(self, session: Session) -> None:
         """Note that the handler sent a message through `session`, to warn later if the session never commits."""

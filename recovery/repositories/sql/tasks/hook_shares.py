@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.model.exchange import Demand
+from recovery.model.exchange import STARTS_BETWEEN_HOOKS, Demand, Exchange
 from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.sql.common import Sql
 from recovery.storage.clock import NOW_ONCE
@@ -18,8 +18,9 @@ from recovery.storage.schema import in_state
 class HookTurnSql(Sql):
     """Looks at the front of the queues without locking. The claims that follow may therefore get fewer tasks."""
 
-    def shares(self, demand: Demand, hook_turns: Mapping[str, int]) -> list[Demand]:
+    def shares(self, demand: Demand, exchange: Exchange) -> list[Demand]:
         """Split a demand into one for other tasks and one for hook tasks. Return nothing if no hook task is waiting."""
+        hook_turns = exchange.hook_turns
         hook_queues = tuple(queue for queue in demand.queues if queue in hook_turns)
         other_queues = tuple(queue for queue in demand.queues if queue not in hook_turns)
         if not (hook_queues and other_queues and (hooks := self._front(hook_queues, demand.limit))):
@@ -32,7 +33,12 @@ class HookTurnSql(Sql):
             (-priority, place - head_start, hook_queues) for priority, count in hooks.items() for place in range(count)
         ]
         line.sort(key=lambda entry: entry[:2])
-        return [Demand(*share) for share in Counter(queues for _, _, queues in line[: demand.limit]).items()]
+        shares = Counter(queues for _, _, queues in line[: demand.limit])
+        # Higher priorities must not keep the hooks waiting for ever.
+        starts = demand.limit + max(exchange.starts_since_hook.get(queue, 0) for queue in hook_queues)
+        if (due := min(hooks.total(), starts // (STARTS_BETWEEN_HOOKS + 1))) > shares[hook_queues]:
+            shares = Counter({other_queues: demand.limit - due, hook_queues: due})
+        return [Demand(*share) for share in shares.items()]
 
     def _front(self, queues: Sequence[str], limit: int) -> Counter[int]:
         """Count the next `limit` claimable tasks of each of these queues, by priority."""

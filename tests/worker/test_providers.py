@@ -1,0 +1,50 @@
+"""A function with `batch=` against providers in trouble (clause 4.46), compared with release 0.8.0."""
+
+import pytest
+
+from tests.worker.providers import PROVIDERS, simulate
+
+long = pytest.mark.release(part="soaks")
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("name", "postpones", "requests_max", "failed_max", "timed_out_max"),
+    [  # The comments have the requests of release 0.8.0.
+        ("rate", False, 100, 0, 0),  # 451, and 5 failed tasks
+        ("rate", True, 17, 0, 0),  # 17
+        ("size", False, 105, 0, 0),  # 105
+        ("size", True, 80, 0, 0),  # 195
+        ("hang", False, 230, 0, 196),  # 1,506
+        ("halves fit", False, 129, 0, 100),  # 129
+        ("1% bad", False, 203, 0, 0),  # 203
+        ("one item", True, 37, 0, 0),  # 37
+        pytest.param("one item", False, 83, 0, 0, marks=long),  # 83
+        pytest.param("halves fly", False, 230, 0, 200, marks=long),  # 129; one doubled call times out
+        pytest.param("slow rate", False, 200, 15, 0, marks=long),  # 2,494, and 22 failed tasks
+        pytest.param("slow rate", True, 257, 0, 0, marks=long),  # 257
+        pytest.param("1% bad", True, 410, 0, 0, marks=long),  # 397
+        pytest.param("1,000 bad", True, 20, 0, 0, marks=long),  # 15
+    ],
+)
+def test_4_46_a_provider_in_trouble_gets_few_requests(name, postpones, requests_max, failed_max, timed_out_max):
+    run = simulate(PROVIDERS[name], postpones=postpones)
+    assert not run.unfinished
+    assert len(run.sizes) <= requests_max
+    assert run.failed <= failed_max
+    assert run.timed_out <= timed_out_max
+
+
+@long
+@pytest.mark.parametrize(("postpones", "requests_max"), [(False, 450), (True, 953)])  # 3,117 and 953
+def test_4_46_calls_are_full_soon_after_an_outage_of_an_hour(postpones, requests_max):
+    run = simulate(PROVIDERS["outage"], postpones=postpones)
+    assert (run.unfinished, run.failed) == (set(), 0)
+    assert len(run.sizes) <= requests_max
+    assert min(at for at, size in run.answered if size == 100) < 3_600 + 300
+
+
+def test_4_46_good_tasks_get_past_a_run_of_bad_ones():
+    run = simulate(PROVIDERS["1,000 bad"], postpones=False)
+    assert (run.unfinished, run.failed) == (set(), 0)
+    assert run.seconds < 100 + 300  # Release 0.8.0 takes 100 s.
