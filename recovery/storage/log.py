@@ -22,10 +22,23 @@ def always_enabled_logger(name: str) -> logging.Logger:
 logger: Final = always_enabled_logger("recovery")
 
 
-@cache
-def warn_once(sentence: str) -> None:
-    """Log a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
-    logger.warning("Warning: %s", sentence)
+class _WarnOnce:
+    """Logs a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
+
+    def __init__(self) -> None:
+        self._first_calls: dict[str, object] = {}
+
+    def __call__(self, sentence: str) -> None:
+        call = object()
+        if self._first_calls.setdefault(sentence, call) is call:  # `functools.cache` would let two threads through.
+            logger.warning("Warning: %s", sentence)
+
+    def cache_clear(self) -> None:
+        """Forget which warnings have been logged."""
+        self._first_calls.clear()
+
+
+warn_once: Final = _WarnOnce()
 
 
 @cache

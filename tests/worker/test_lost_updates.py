@@ -1,5 +1,7 @@
 """The worker warns when a function with a session may lose an update (clauses 4.26 and 9.4)."""
 
+from dataclasses import dataclass
+
 import pytest
 import sqlalchemy as sa
 
@@ -54,7 +56,15 @@ class Bill(sqlmodel.SQLModel, table=True):
 
 @plain
 @pytest.mark.parametrize(
-    ("actions", "warnings"), [("", 0), ("change", 1), ("change merge", 0), ("merge change", 1), ("change add", 0)]
+    ("actions", "warnings"),
+    [
+        ("", 0),
+        ("change", 1),
+        ("change merge", 0),
+        ("merge change", 1),
+        ("change add", 0),
+        ("add flush expunge change", 0),
+    ],
 )
 def test_4_26_a_change_to_a_copy_of_a_row_causes_one_warning(shop, caplog, actions, warnings):
     Bill.__table__.create(shop.engine)
@@ -64,6 +74,8 @@ def test_4_26_a_change_to_a_copy_of_a_row_causes_one_warning(shop, caplog, actio
         for action in actions.split():
             if action == "change":
                 bills[0].state = "confirmed"
+            elif action == "flush":
+                session.flush()
             else:
                 getattr(session, action)(bills[0])
 
@@ -79,3 +91,20 @@ def test_4_20_the_refusal_of_a_row_says_to_pass_its_id(annotation, row):
 
     with pytest.raises((InvalidEnvelope, Misconfigured), match="Pass the id"):
         confirm.message(row)
+
+
+@dataclass
+class Event:
+    values: dict
+
+    def __getattr__(self, name):
+        return vars(self).get("values", {}).get(name)
+
+
+@plain
+def test_4_26_an_argument_that_has_every_attribute_is_no_row(shop):
+    @shop.task()
+    def handle(session, event: Event):
+        return event.kind
+
+    assert shop.run(handle.message(Event({"kind": "paid"}))).result == "paid"

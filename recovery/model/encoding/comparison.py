@@ -107,7 +107,7 @@ def mapped_objects(value: Any) -> list[Any]:
             waiting += part.values() if isinstance(part, dict) else part
         else:
             waiting += [getattr(part, "__dict__", {}).get(name) for name in field_names(part) or ()]
-    return [part for part in seen.values() if hasattr(part, "_sa_instance_state")]
+    return [part for part in seen.values() if is_mapped(type(part)) and hasattr(part, "_sa_instance_state")]
 
 
 def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:

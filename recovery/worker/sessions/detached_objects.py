@@ -29,19 +29,26 @@ class DetachedObjects:
         self._accepted: dict[InstanceState[Any], tuple[object, list[object]]] = {}
         """Each object whose changes should not be reported as lost, with a snapshot of those changes."""
         self._arguments: list[Any] = []
+        self._closed: weakref.WeakSet[InstanceState[Any]] = weakref.WeakSet()
+        """The objects whose session was closed. A change to any other causes at most a warning."""
 
     def add_arguments(self, arguments: object) -> None:
         """Start tracking the ORM objects among a function's arguments. They are copies, and belong to no session."""
         self._arguments = mapped_objects(arguments)
-        self.add(self._arguments)
+        self._track(self._arguments)
 
     def changed_argument_class(self) -> str | None:
         """Return the class name of such an argument with unsaved changes, or None if there is none."""
         states = map(sa.inspect, self._arguments)
         return next((state.class_.__name__ for state in states if state.transient and self._is_changed(state)), None)
 
-    def add(self, instances: Iterable[object]) -> None:
+    def add(self, instances: Iterable[Any]) -> None:
         """Start tracking the objects of a session that is about to be closed."""
+        instances = list(instances)
+        self._closed.update(map(sa.inspect, instances))
+        self._track(instances)
+
+    def _track(self, instances: Iterable[object]) -> None:
         for instance in instances:
             state: Any = sa.inspect(instance)
             self._states[state] = weakref.ref(instance, partial(self._forget_if_unchanged, state))
@@ -85,7 +92,7 @@ class DetachedObjects:
             self._accepted[state] = instance, _changes_of(state)
 
     def _has_lost_change(self, state: InstanceState[Any]) -> bool:
-        return state.detached and not state.was_deleted and self._is_changed(state)
+        return state in self._closed and state.detached and not state.was_deleted and self._is_changed(state)
 
     def _is_changed(self, state: InstanceState[Any]) -> bool:
         return state.modified and (state not in self._accepted or self._accepted[state][1] != _changes_of(state))
