@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.inputs.finishes import CHECKPOINT_BYTES_MAX
-from recovery.model.messages import FUNCTION_KEY, Claim
+from recovery.model.messages import FUNCTION_KEY
 from recovery.model.validation import encoded_json
 
 POSITION_KEY: Final = "recovery:position"
@@ -39,10 +39,10 @@ def position_in(checkpoint: object) -> Position | None:
     return None
 
 
-def current_payload(claim: Claim) -> Any:
+def current_payload(payload: Any, checkpoint: object) -> Any:
     """Return a task's payload with the arguments that its chunks have changed."""
-    position = None if claim.checkpoint is None else position_in(claim.checkpoint)
-    return claim.payload if position is None else claim.payload | position.arguments
+    position = None if checkpoint is None else position_in(checkpoint)
+    return payload if position is None else payload | position.arguments
 
 
 def advanced(checkpoint: object, changes: object, fence: int) -> str:

@@ -16,6 +16,7 @@ from recovery.app.application import App, FunctionRoutes, Route
 from recovery.app.task_functions import TaskFunction
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Failed
+from recovery.model.chunks import current_payload
 from recovery.model.messages import Claim, Task
 from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.public import UnitRunner
@@ -205,4 +206,6 @@ def _still_abandoned(queue: Queue, claim: Claim, task_id: str) -> Task | None:
         raise Failed("only a worker can send the task of an on_abandoned hook", retryable=False)
     if (task := queue.task(task_id)) is None:
         raise Failed("the abandoned task was deleted before its hook could run", retryable=False)
-    return task if task.retried_as is None and task.resolved_at is None else None
+    if task.retried_as is not None or task.resolved_at is not None:
+        return None
+    return replace(task, payload=current_payload(task.payload, database_runtime(queue).checkpoint_of_task(task_id)))

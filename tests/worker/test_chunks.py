@@ -1,6 +1,9 @@
 """Jobs that return `NextChunk` (clauses 4.44 and 4.45)."""
 
 import logging
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from uuid import UUID
 
@@ -174,6 +177,41 @@ def test_4_44_other_tasks_run_between_chunks_unless_they_share_the_key(shop):
     shop.queue.send_all([counting(shop).using(key="k").message(), add.using(key="k").message(9), add.message(7)])
     run_claimable(shop.queue, shop.app)
     assert shop.points() == [0, 7, 1, 2, 3, 9]
+
+
+@plain
+def test_4_44_hooks_get_the_arguments_of_the_failed_chunk(shop):
+    positions = []
+    count = counting(shop, lambda after: 1 / (2 - after), max_attempts=1)
+    count.on_failure(lambda error, claim: positions.append(claim.payload["after"]))
+    count.on_abandoned(lambda task: positions.append(task.payload["after"]))
+    shop.run(count.message())
+    assert positions == [2, 2]
+
+
+@plain
+@on_sqlite
+@real_clock
+@pytest.mark.slow
+def test_4_44_an_ordinary_sqlite_engine_can_write_between_chunks(shop):
+    has_locked = threading.Event()
+
+    def write():
+        assert has_locked.wait(30)
+        with shop.engine.begin() as connection:
+            connection.execute(sa.insert(Point).values(order_id=-1))
+
+    @shop.task()
+    def count(session, after: int = 0):
+        session.execute(sa.insert(Point).values(order_id=after))
+        has_locked.set()
+        time.sleep(0.45)  # SQLite's waiting writers poll in real time.
+        return None if request.done() else NextChunk(after=after + 1)
+
+    with ThreadPoolExecutor(1) as thread:
+        request = thread.submit(write)
+        shop.run(count.message())
+    assert -1 in shop.points()[:5]
 
 
 @plain

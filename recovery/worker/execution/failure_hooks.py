@@ -14,6 +14,7 @@ from recovery.app.application import App, Around
 from recovery.errors import RecoveryError
 from recovery.model import states
 from recovery.model.carrying import set_values
+from recovery.model.chunks import current_payload
 from recovery.model.exchange import Action, OverBudgetTask, Update
 from recovery.model.messages import Claim
 from recovery.model.validation import DELAY_SECONDS_MAX
@@ -178,7 +179,7 @@ class FailureHooks:
     def _call(self, attempt: Attempt, failure: Failure) -> None:
         """Call the hooks. Synchronous hooks run in this thread, and async hooks run in the event loop."""
         handlers.current.set(attempt)
-        claim = failure.claim
+        claim = replace(failure.claim, payload=current_payload(failure.claim.payload, failure.claim.checkpoint))
         error = failure.take_error()
         # A cancellation often makes the handler fail, for example if the application also deletes the task's row.
         if not failure.is_stored and claim.is_final and is_cancelled(self._queue, claim):
@@ -222,5 +223,7 @@ def with_message(queue: Queue, claim: Claim) -> Claim:
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:
             names = ("payload", "sender", "deadline", "max_attempts", "key", "title", "received_at", "carried")
-            return replace(claim, **{name: getattr(task, name) for name in names})
+            claim = replace(claim, **{name: getattr(task, name) for name in names})
+            if task.function is not None and (position := queue.explain(task.task_id).position) is not None:
+                claim = replace(claim, payload=task.payload | position.arguments)
     return claim
