@@ -23,6 +23,13 @@ PROGRESS_BLOCKED: Final = (
     "The progress of {name!r} cannot be stored until it ends, because its session has written, and SQLite allows only "
     "one writer at a time. Write after the slow work, or commit in chunks by returning recovery.NextChunk."
 )
+NOT_ADVANCING: Final = (
+    "{name!r} keeps returning NextChunk with the same arguments, so it may be repeating one chunk for ever. Check that "
+    "its query excludes the last row (> rather than >=). Leave out arguments that do not change."
+)
+SAME_CHUNKS_MAX: Final = 5
+JOBS_MAX: Final = 1_000
+"""For how many jobs a worker remembers the last chunk."""
 
 
 class Decider:
@@ -35,6 +42,8 @@ class Decider:
         self._settings = settings
         self._now = now
         self._unknowns = UnknownCodeDecliner()
+        self._last_chunks: dict[str, tuple[int, int]] = {}
+        """By task id: a hash of the last chunk's changes, and how often in a row they were returned."""
 
     def decide(
         self, attempt: Attempt, result: Any, raised: BaseException | None
@@ -129,10 +138,22 @@ class Decider:
         if isinstance(attempt, MergedCall):
             return attempt.divide_result(result, self._of_part)
         if isinstance(result, handlers.NextChunk):
-            return endings.next_chunk(attempt.claim, attempt.callee.changes_of(result), result.delay_seconds)
+            changes = attempt.callee.changes_of(result)
+            if result.arguments and not result.delay_seconds:
+                self._warn_unless_advancing(attempt, hash(changes))
+            return endings.next_chunk(attempt.claim, changes, result.delay_seconds)
         if attempt.callee.batch is not None:
             result = values_of(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)
+
+    def _warn_unless_advancing(self, attempt: Attempt, changes: int) -> None:
+        last_changes, count = self._last_chunks.pop(attempt.claim.task_id, (changes, 0))
+        count = count + 1 if changes == last_changes else 1
+        if count == SAME_CHUNKS_MAX:
+            warn_once(NOT_ADVANCING.format(name=attempt.callee.name))
+        if len(self._last_chunks) >= JOBS_MAX:
+            self._last_chunks.clear()
+        self._last_chunks[attempt.claim.task_id] = changes, count
 
     def _of_part(self, member: Attempt, part: Any) -> Ending:
         if isinstance(part, BaseException):

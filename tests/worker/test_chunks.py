@@ -66,6 +66,7 @@ def test_4_44_each_chunk_commits_once_and_gets_all_attempts(shop, caplog):
     assert [outcome.kind for outcome in shop.outcomes].count("chunk") == 2
     assert shop.queue.logs(task.task_id).output == "0\n1\n2\n"
     assert shop.queue.explain(task.task_id).cost.usd == 3
+    assert len(shop.queue.explain(task.task_id).tracebacks) == 1
     assert "cannot be stored" not in caplog.text
 
 
@@ -254,6 +255,15 @@ def test_4_45_between_chunks_the_job_shows_its_position_and_no_error(shop, clock
     with shop.engine.begin() as connection:
         connection.execute(sa.text("UPDATE checkpoints SET data = replace(data, '20', '19')"))
     assert has_gaps()
+
+
+@pytest.mark.parametrize(("changes", "warnings"), [({"after": 7}, 1), ({}, 0)])
+def test_4_45_a_job_that_does_not_advance_causes_a_warning(queue, caplog, changes, warnings):
+    app = App()
+    results = iter([NextChunk(**changes)] * 6 + [None])
+    queue.send(app.task(lambda after=0: next(results), name="count").message())
+    run_claimable(queue, app)
+    assert caplog.text.count("the same arguments") == warnings
 
 
 def test_4_45_shutdowns_count_only_since_the_last_chunk(queue):
