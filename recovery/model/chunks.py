@@ -18,7 +18,7 @@ DO_NOT_MIX: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ChunkPosition:
     """How far a job has got that returns `NextChunk`.
 
     - `chunks`: how many chunks have returned it, including those before a retry.
@@ -31,11 +31,11 @@ class Position:
     fence: int
 
 
-def position_in(checkpoint: object) -> Position | None:
+def position_in(checkpoint: object) -> ChunkPosition | None:
     """Return the position that a checkpoint holds, or None if it is absent or is the user's own."""
     match checkpoint.get(POSITION_KEY) if isinstance(checkpoint, dict) else None:
         case {"chunks": int(chunks), "arguments": dict(arguments), "fence": int(fence)}:
-            return Position(chunks, arguments, fence)
+            return ChunkPosition(chunks, arguments, fence)
     return None
 
 
@@ -49,7 +49,7 @@ def advanced(checkpoint: object, changes: object, fence: int) -> str:
     """Return the checkpoint that follows one more chunk, as JSON. Raises InvalidEnvelope."""
     if not isinstance(changes, dict) or FUNCTION_KEY in changes:
         raise InvalidEnvelope("The result of a chunk must be an object with its changed arguments.", field="result")
-    before = Position(0, {}, 0) if checkpoint is None else position_in(checkpoint)
+    before = ChunkPosition(0, {}, 0) if checkpoint is None else position_in(checkpoint)
     if before is None:
         raise InvalidEnvelope(DO_NOT_MIX, field="result")
     position = {"chunks": before.chunks + 1, "arguments": before.arguments | changes, "fence": fence}

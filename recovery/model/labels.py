@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from recovery.model.chunks import Position
+from recovery.model.chunks import ChunkPosition
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
@@ -87,7 +87,7 @@ def printed_call(payload: dict[str, Any]) -> str:
     return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
 
-def chunks_of(task: Task, position: Position) -> str:
+def chunks_of(task: Task, position: ChunkPosition) -> str:
     """Format the number of a job's stored chunks, and its current arguments, which are as private as `call_of`."""
     changed_first = position.arguments | task.payload | position.arguments  # A long call is cut off at its end.
     if task.state == DONE:
