@@ -1,0 +1,135 @@
+"""A call's outcome is unknown only if its request may have been sent (11.36). The clients here are the real ones."""
+
+import asyncio
+import socket
+import struct
+import sys
+import threading
+import urllib.request
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+import pytest
+
+from recovery import Permanent
+from recovery.testing import run_claimable
+from tests.contract.workflows.test_11_unknown_outcomes import call_of, shop, unknown  # noqa: F401 - a fixture
+from tests.plugins.databases import only_sqlite
+
+NOT_SENT = ["refused", "unknown name", "connect timeout", "handshake timeout"]
+SENT = ["read timeout", "closed", "reset", "half an answer"]
+
+
+def post(client, url, seconds):
+    library = sys.modules[client]
+    if client == "urllib":
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, b"pay", seconds) as response:
+            response.read()
+    elif client == "urllib3":
+        with library.PoolManager(retries=0) as pool:
+            pool.request("POST", url, body=b"pay", timeout=seconds)
+    elif client == "requests":
+        with library.Session() as session:
+            session.trust_env = False
+            session.post(url, b"pay", timeout=seconds)
+    else:
+        library.post(url, content=b"pay", timeout=seconds, trust_env=False)
+
+
+async def post_async(client, url, seconds):
+    library = sys.modules[client]
+    if client == "aiohttp":
+        async with library.ClientSession(timeout=library.ClientTimeout(seconds)) as session:
+            await (await session.post(url, data=b"pay")).read()
+    else:
+        async with library.AsyncClient(timeout=seconds, trust_env=False) as session:
+            await session.post(url, content=b"pay")
+
+
+def hang_up(listener, fault):
+    with listener.accept()[0] as connection:
+        while (data := connection.recv(4_096)) and not data.endswith(b"pay"):
+            pass
+        if fault == "reset":
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        if fault == "half an answer":
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\npa")
+
+
+def find_no_name(*_, **__):
+    raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+@contextmanager
+def server_with(fault):
+    """Yield the URL of a local server that has this fault."""
+    with socket.socket() as listener, ExitStack() as stack:
+        listener.bind(("127.0.0.1", 0))
+        host, port = listener.getsockname()
+        if fault != "refused":
+            listener.listen(0)
+        if fault == "connect timeout":  # Fill the backlog.
+            stack.enter_context(socket.create_connection((host, port)))
+        if fault == "unknown name":
+            host = "localhost"
+            stack.enter_context(pytest.MonkeyPatch.context()).setattr(socket, "getaddrinfo", find_no_name)
+        if fault in SENT[1:]:
+            threading.Thread(target=hang_up, args=(listener, fault), daemon=True).start()
+        yield f"{'https' if fault == 'handshake timeout' else 'http'}://{host}:{port}/"
+
+
+def is_unknown_after(queue, function):
+    _, call = call_of(queue)
+    run_claimable(queue, lambda _: function(), queues=["code"])
+    assert queue.task(call).state == "failed"
+    return call in unknown(queue)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="Other systems treat a full backlog differently.")
+@only_sqlite
+@pytest.mark.parametrize(
+    "client", ["urllib", "urllib3", "requests", "httpx", "httpx2", "async httpx2", "async aiohttp"]
+)
+def test_11_36_only_a_request_that_may_have_been_sent_is_unknown(shop, client):  # noqa: F811
+    name = pytest.importorskip(client.removeprefix("async ")).__name__
+
+    def pay(fault):
+        seconds = {"read timeout": 0.5, "connect timeout": 0.1, "handshake timeout": 0.1}.get(fault, 30)
+        with server_with(fault) as url:
+            return post(name, url, seconds) if name == client else asyncio.run(post_async(name, url, seconds))
+
+    assert [fault for fault in NOT_SENT + SENT if is_unknown_after(shop, partial(pay, fault))] == SENT
+
+
+class ProviderTimeout(Exception):
+    pass
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("first", "link", "second", "is_unknown"),
+    [
+        (ConnectionRefusedError, "from", ProviderTimeout, False),
+        (ConnectionResetError, "from", Permanent, True),
+        (ConnectionResetError, "during", Permanent, True),
+        (ConnectionResetError, "from None", Permanent, False),
+        (ConnectionRefusedError, "during", ProviderTimeout, True),
+        (TimeoutError, "during", ConnectionRefusedError, True),
+        (TimeoutError, "from", ConnectionRefusedError, True),
+        (ConnectionRefusedError, "beside", TimeoutError, True),
+        (ConnectionRefusedError, "beside", ValueError, False),
+    ],
+)
+def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_unknown):  # noqa: F811
+    def pay():
+        if link == "beside":
+            raise ExceptionGroup("both", [first(), second()])
+        try:
+            raise first
+        except first as error:
+            if link == "during":
+                raise second  # noqa: B904
+            raise second from (error if link == "from" else None)
+
+    assert is_unknown_after(shop, pay) == is_unknown
