@@ -46,9 +46,10 @@ def is_app_known() -> bool:
 
 
 def for_this_database(sentence: str) -> str:
-    """Make a hint that ends in a command, such as `recovery show ID`, ready to paste by adding options like `--url`."""
+    """Make the commands in a hint, such as `recovery show ID`, ready to paste by adding options like `--url`."""
     # The sentence was written by another process, so it lacks the options of the running command.
-    return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
+    command = r"\brecovery ([a-z]+) ([0-9a-f]{12})(?=$|`| --)"
+    return re.sub(command, lambda match: suggested(match[1], match[2]), sentence)
 
 
 def quoted(word: str) -> str:

@@ -14,6 +14,7 @@ from recovery.model.states import (
     BLOCKED,
     CANCELLED,
     OPEN,
+    OUTCOME_UNKNOWN,
     PENDING,
     REPLACED_BY,
     RUNNING,
@@ -23,6 +24,7 @@ from recovery.model.states import (
 )
 from recovery.queue import database_runtime
 from recovery.queue.queue import Queue
+from recovery.storage.settings import WEEK_SECONDS
 
 RETRY_BATCH: Final = 200
 """The number of tasks to retry per batch. It is small because each retry copies a payload of up to 1 MiB."""
@@ -65,6 +67,29 @@ def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, new
     """
     tasks = matching_tasks(queue, wanted, after, newest=newest)
     return (task for task in tasks if task.caller is None and task.resolved_at is None and not _is_dropped(task))
+
+
+def with_unknown_outcome(queue: Queue, task_ids: list[str]) -> list[str]:
+    """Return those of these requests that have a call with an unknown outcome, at any depth (clause 11.36)."""
+    requests = {_request_of(queue, call) for call in matching_tasks(queue, TaskFilter(state=OUTCOME_UNKNOWN))}
+    for at in range(0, len(task_ids), RETRY_BATCH):
+        warned = queue.retry_warnings(task_ids[at : at + RETRY_BATCH]).keys() - requests
+        requests.update(task_id for task_id in warned if _repeats_unlisted_call(queue, task_id))
+    return [task_id for task_id in task_ids if task_id in requests]
+
+
+def _request_of(queue: Queue, task: Task) -> str:
+    """Return the id of the latest retry of a call's outermost caller."""
+    while (next_id := task.caller or task.retried_as) and (following := queue.task(next_id)):
+        task = following
+    return task.task_id
+
+
+def _repeats_unlisted_call(queue: Queue, task_id: str) -> bool:
+    """Return whether a retry would repeat a call that the filter no longer finds, because it is dismissed or old."""
+    explanation = queue.explain(task_id)
+    calls = filter(None, (queue.task(str(step.task_id)) for step in explanation.uncertain_calls))
+    return any(call.resolved_at or (call.ended_at or 0.0) < explanation.as_of - WEEK_SECONDS for call in calls)
 
 
 def _is_dropped(task: Task) -> bool:

@@ -531,7 +531,7 @@ def test_11_36_the_recipe_for_the_openai_sdk_never_pays_twice(shop, monkeypatch,
     kinds = [each.kind for each in shop.overview().attention]
     if is_lost:
         assert (events, kinds) == (["model", "Sorry.", "model", "refund"], ["outcome_unknown", "failed"])
-        assert shop.overview().attention[1].groups[0].retry_command == f"recovery show {task.task_id[:12]}"
+        assert shop.overview().attention[1].groups[0].retry_command.endswith(" --skip-unknown")
         (call,) = shop.overview().attention[0].task_ids
         task = run_request(shop, names["app"], shop.resolve(call, result="paid").request)
     assert (events, task.result, shop.overview().attention) == (

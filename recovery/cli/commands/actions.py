@@ -35,7 +35,7 @@ from recovery.model.labels import quoted_label
 from recovery.model.states import CANCELLED, DEAD, OUTCOME_UNKNOWN, TASK_ENDED
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
-from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry, with_unknown_outcome
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
@@ -43,6 +43,9 @@ Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. I
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
 FromStart = Annotated[
     bool, typer.Option("--from-start", help="Repeat all steps or chunks, and discard the checkpoint.")
+]
+SkipUnknown = Annotated[
+    bool, typer.Option("--skip-unknown", help="Skip and name the requests that have a call with an unknown outcome.")
 ]
 Now = Annotated[bool, typer.Option("--now", help="Skip any delay or backoff. Keys, limits and pauses still apply.")]
 ExpiresIn = Annotated[
@@ -69,6 +72,7 @@ def retry(
     wanted: Filter,
     now: Now = False,
     from_start: FromStart = False,
+    skip_unknown: SkipUnknown = False,
     expires_in: ExpiresIn = None,
     budget_usd: NewBudget = None,
     by: By = None,
@@ -83,7 +87,7 @@ def retry(
     TASK is a task id, its first 8 or more characters, or a message id. To retry all matching tasks instead, use --state
     and the other filters: recovery retry --state failed --since 1h
     """
-    _check_retry_selection(task_id, wanted)
+    _check_retry_selection(task_id, wanted, skip_unknown=skip_unknown)
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue:
         if task_id is not None:
@@ -99,6 +103,7 @@ def retry(
                 queue.reconcile()  # If no worker is running, overdue tasks have not been expired yet.
             is_open = wanted.state not in TASK_ENDED
             names = labels_of(matching_tasks(queue, wanted)) if now and is_open else retryable(queue, wanted)
+            names = without_unknown(queue, names) if skip_unknown else names
             warn_before_retry(queue, names, from_start=from_start)
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
@@ -127,7 +132,9 @@ def retry(
         run_in_batches(list(reversed(names)), run_again, 1 if now or is_service(database.url) else RETRY_BATCH)
 
 
-def _check_retry_selection(task_id: str | None, wanted: TaskFilter) -> None:
+def _check_retry_selection(task_id: str | None, wanted: TaskFilter, *, skip_unknown: bool) -> None:
+    if skip_unknown and task_id is not None:
+        raise typer.BadParameter("--skip-unknown is for many tasks. Select them with --state.")
     if (task_id is None) == (wanted.state is None):
         raise typer.BadParameter("Specify one task, or select tasks with --state.")
     if wanted.state == OUTCOME_UNKNOWN:
@@ -281,6 +288,16 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
             file=sys.stderr,
         )
     return names
+
+
+def without_unknown(queue: Queue, names: Mapping[str, str]) -> dict[str, str]:
+    """Name the requests that have a call with an unknown outcome, and return the others."""
+    others = dict(names)
+    for task_id in with_unknown_outcome(queue, list(names)):
+        command = suggested("show", task_id[:ID_CHARACTERS])
+        text = f"Skipped {others.pop(task_id)}, because one of its calls may have taken effect. See: {command}"
+        print(wrapped(text), file=sys.stderr)
+    return others
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:

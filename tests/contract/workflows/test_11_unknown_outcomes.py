@@ -1,5 +1,6 @@
 """A call that must not run twice, and may have taken effect, is never silent (clause 11.36)."""
 
+import shlex
 import time
 from contextlib import suppress
 
@@ -117,15 +118,42 @@ def test_11_36_what_settles_the_request_settles_its_call(shop, clock, remedy):
     assert unknown(shop) == []
 
 
-def test_11_36_status_does_not_advise_a_retry_that_could_repeat_a_nested_call(shop, clock):
+@pytest.mark.slow
+@pytest.mark.parametrize("history", ["new", "dismissed", "retried"])
+def test_11_36_the_advised_retry_skips_only_the_request_with_an_unknown_call(shop, clock, command, history):
     def delegates(payload, task):
-        return task.call("code", {}, max_attempts=1) if payload else task.call("default", {"is_nested": True})
+        with suppress(CallFailed):
+            task.call("code", {}, max_attempts=1) if payload else task.call("default", {"is_nested": True})
+        raise Permanent("not paid")
 
-    request, _ = call_of(shop, delegates)
-    killed(shop, clock)
-    run_claimable(shop, delegates)
-    first, second = shop.overview().attention
-    assert (first.kind, second.groups[0].retry_command) == ("outcome_unknown", f"recovery show {request[:12]}")
+    def fail_with(error):
+        run_claimable(shop, delegates)
+        raising(error)(shop, clock)
+        run_claimable(shop, delegates)
+
+    clock.advance(time.time() - clock.now)  # The command has the real time.
+    declined, _ = call_of(shop, delegates)
+    fail_with(ValueError)
+    request, call = call_of(shop, delegates)
+    fail_with(TimeoutError)
+    if history == "dismissed":
+        shop.resolve(call)
+    if history == "retried":
+        request = shop.retry(request).task_id
+        fail_with(TimeoutError)
+    (group,) = shop.overview().attention[-1].groups
+    ran = command.run(*shlex.split(group.retry_command)[1:])
+    assert (ran.code, ran.err.count("Skipped"), f"recovery show {request[:12]}" in ran.err) == (0, 1, True)
+    assert [task.retry_of for task in shop.tasks(state="open") if task.caller is None] == [declined]
+
+
+@pytest.mark.slow
+def test_11_36_each_command_that_show_suggests_keeps_the_app(shop, clock, command, database_url):
+    _, call = call_of(shop)
+    raising(TimeoutError)(shop, clock)
+    (command.folder / "firm.py").write_text(f"import recovery\napp = recovery.App(url={database_url!r})")
+    shown = " ".join(command.run("show", call, "--app", "firm:app").out.split())
+    assert shown.count(f"recovery resolve {call[:12]} --app firm:app") == 2
 
 
 @pytest.mark.slow
