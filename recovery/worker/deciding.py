@@ -16,7 +16,7 @@ from recovery.worker import endings
 from recovery.worker.batches.merged_calls import MergedCall, NotForAll
 from recovery.worker.batches.results import error_of_call, values_of
 from recovery.worker.execution import contexts
-from recovery.worker.execution.attempt import Attempt, Ending
+from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.slots import UnknownCodeDecliner
 
 PROGRESS_BLOCKED: Final = (
@@ -66,6 +66,10 @@ class Decider:
         self, attempt: Attempt, result: Any, raised: BaseException | None
     ) -> tuple[Ending, BaseException | None]:
         ending, error = self._ending_of(attempt, result, raised)
+        loss = attempt.steps.lost_writes()
+        if (failure := endings.after_lost_writes(ending, loss)) is not ending:
+            error = error if ending.kind is Kind.PERMANENT else loss
+            ending = failure
         ending.discarded_count = attempt.session.discarded_count
         ending.has_outside_change = attempt.session.has_outside_change
         contexts.report_dropped_errors(attempt, error)

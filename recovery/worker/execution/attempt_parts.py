@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine, PoolProxiedConnection
     from sqlalchemy.orm import Session, SessionTransaction
 
+    from recovery.handlers import Failed
     from recovery.worker.sessions.guard import SessionGuard
+    from recovery.worker.sessions.step_writes import StepWrites
 
 
 class UserCode:
@@ -237,6 +239,9 @@ class TakenSteps(Protocol):
 
     waits_for: NewStep | None
     error: BaseException | None
+    writes: StepWrites
+
+    def lost_writes(self) -> Failed | None: ...
 
     def finish(self, *, has_returned: bool) -> Iterator[Future[Any]]: ...
 
@@ -265,6 +270,10 @@ class StepUse:
     def offer(self, argument: object) -> None:
         """Make the handler's `task` argument available to `current_steps`."""
         self.argument = argument
+
+    def lost_writes(self) -> Failed | None:
+        """Return the error for an attempt without a result, if one of its steps has left uncommitted changes."""
+        return None if self.replay is None else self.replay.lost_writes()
 
     def begin_thread(self) -> None:
         """Record that a step's function is about to run in a thread."""

@@ -25,6 +25,7 @@ from recovery.storage.callers.async_sessions import proxy_of
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
+from recovery.worker.sessions.step_writes import listen_to
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
@@ -62,7 +63,7 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     if (hook_sessions := _hook_sessions.get()) is not None:
         hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
-        attempt.session.notice_begin(session)
+        _notice_use(attempt, session)
         if attempt.session.guard is not None:
             attempt.session.guard.notice(session)
 
@@ -77,7 +78,15 @@ def _watch_for_reuse(session: Session) -> None:
 
 def _on_reuse(session: Session, *_: object) -> None:
     if isinstance(attempt := handlers.current.get(), Attempt):
-        attempt.session.notice_begin(session)
+        _notice_use(attempt, session)
+
+
+def _notice_use(attempt: Attempt, session: Session) -> None:
+    attempt.session.notice_begin(session)
+    if attempt.steps.replay is not None:
+        attempt.steps.replay.writes.watch(session)
+    elif attempt.callee.takes_steps:  # `app.around` runs before there is a replay.
+        listen_to(session)
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:

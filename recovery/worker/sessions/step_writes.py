@@ -1,0 +1,218 @@
+"""Follows the changes that `once` steps leave in the handler's sessions, because a replay skips them (clause 11.37).
+
+Sessions and transactions are referenced weakly, so that a forgotten session still gives up its locks.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary, WeakSet, ref
+
+import sqlalchemy as sa
+
+from recovery.storage.backends.base import is_autocommit
+from recovery.storage.callers.async_sessions import is_in_greenlet, proxy_of
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session, SessionTransaction
+
+CHANGES_ROWS: Final = re.compile(
+    r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:WITH\b.*[()]\s*)?(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s",
+    re.IGNORECASE | re.DOTALL,
+)
+Unflushed = dict[tuple[object, ...], object]
+_watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
+_sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
+
+
+@dataclass(frozen=True)
+class _Change:
+    step: int
+    # The savepoints around the change, and then the session's transaction.
+    transactions: tuple[ref[SessionTransaction], ...]
+
+
+class StepWrites:
+    """The uncommitted changes of one attempt's steps. The thread that uses a session writes here, without a lock."""
+
+    def __init__(self, is_unwinding: Callable[[], bool]) -> None:
+        self._is_unwinding = is_unwinding
+        self._outer_error_id = id(sys.exception())
+        """Identifies an exception that was being handled before the handler began."""
+        self._step: int | None = None
+        self._earlier: WeakKeyDictionary[Session, Unflushed] = WeakKeyDictionary()
+        """For each of the handler's sessions, what is still unflushed of the changes from before the current step."""
+        self._flushing_earlier: WeakSet[Session] = WeakSet()
+        self._recent: set[_Change] = set()
+        """The changes of the step whose function is running."""
+        self._left: set[_Change] = set()
+        self._undone: set[_Change] = set()
+        """Those in `_left` that an error has rolled back, so that no commit can save them."""
+        self._locked_files: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
+
+    def watch(self, session: Session) -> None:
+        """Follow a session that the handler uses."""
+        listen_to(session)
+        _watchers[session] = ref(self)
+        self._earlier.setdefault(session, {})
+
+    def begin_step(self, number: int) -> None:
+        """Record that a step's function is about to run."""
+        self._step = number
+        for session in list(self._earlier):
+            self._earlier[session] = _unflushed(session)
+
+    def collect(self) -> None:
+        """Record what the step has left so far. Call this before the handler can close its sessions."""
+        for session in list(self._earlier):
+            self._note_unflushed(session)
+        self._left |= self._recent
+        self._recent = set()
+
+    def end_step(self) -> None:
+        """Record that further changes are the handler's own."""
+        self._step = None
+        self._earlier = WeakKeyDictionary({session: {} for session in list(self._earlier)})
+
+    def uncommitted_steps(self) -> set[int]:
+        """Return the steps whose changes are neither committed nor rolled back on purpose."""
+        return {change.step for change in list(self._left)}
+
+    def step_locking(self, file: str) -> int | None:
+        """Return a step whose changes are in a transaction that has the write lock of this SQLite file."""
+        for session, locked in list(self._locked_files.items()):
+            with suppress(OSError):
+                if Path(locked).samefile(file):
+                    return min((change.step for change in self._within(session.get_transaction())), default=None)
+        return None
+
+    def before_flush(self, session: Session, *_: object) -> None:
+        """Tell the step's own changes from earlier ones, which a query in the step flushes too."""
+        self._note_unflushed(session)
+        if self._earlier.get(session):
+            self._flushing_earlier.add(session)
+
+    def after_flush(self, session: Session, *_: object) -> None:
+        """Record that no earlier change is waiting any more."""
+        self._earlier[session] = {}
+        self._flushing_earlier.discard(session)
+
+    def after_write(self, session: Session, connection: sa.Connection) -> None:
+        """Record a statement that has changed rows."""
+        # If the session is bound to a connection, its owner commits, perhaps after the attempt.
+        if is_autocommit(connection) or session.bind is connection:
+            self.after_commit(session)
+            return
+        if connection.dialect.name == "sqlite":
+            self._locked_files[session] = connection.engine.url.database or ""
+        if session not in self._flushing_earlier:
+            self._note_change(session)
+
+    def after_commit(self, session: Session) -> None:
+        """Forget the changes that are now safe. Releasing a savepoint saves nothing."""
+        if not session.in_nested_transaction():
+            self._locked_files.pop(session, None)
+            self._forget(self._within(session.get_transaction()) - self._undone)
+
+    def after_soft_rollback(self, session: Session, transaction: SessionTransaction) -> None:
+        """Forget the changes that their own step has rolled back, or that the handler does not want."""
+        changes = self._within(transaction)
+        self._recent -= changes
+        if changes and (self._is_unwinding() or _has_error_in_flight(session, self._outer_error_id)):
+            self._undone |= changes & self._left
+        else:
+            self._forget(changes)
+
+    def after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
+        """Forget the changes of a session that their own step has closed."""
+        if transaction.parent is None:
+            self.after_flush(session)
+            self._locked_files.pop(session, None)
+            self._recent -= self._within(transaction)
+
+    def _note_unflushed(self, session: Session) -> None:
+        if self._step is not None and _unflushed(session).keys() - self._earlier.get(session, {}).keys():
+            self._note_change(session)
+
+    def _note_change(self, session: Session) -> None:
+        if self._step is not None and session.in_transaction():
+            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session)))))
+
+    def _within(self, transaction: SessionTransaction | None) -> set[_Change]:
+        return {each for each in self._left | self._recent if transaction and ref(transaction) in each.transactions}
+
+    def _forget(self, changes: set[_Change]) -> None:
+        self._left -= changes
+        self._recent -= changes
+
+
+def listen_to(session: Session) -> None:
+    """Pass a session's events on to the `StepWrites` that watches it. Call this before the session connects."""
+    if session not in _watchers:
+        _watchers[session] = lambda: None
+        sa.event.listen(session, "after_begin", _watch_connection)
+        for event in ("before_flush", "after_flush", "after_commit", "after_soft_rollback", "after_transaction_end"):
+            sa.event.listen(session, event, partial(_tell, event))
+
+
+def _tell(event: str, session: Session | None, *arguments: object) -> None:
+    if session is not None and (writes := _watchers[session]()) is not None:
+        getattr(writes, event)(session, *arguments)
+
+
+def _watch_connection(session: Session, _transaction: object, connection: sa.Connection) -> None:
+    if connection not in _sessions:
+        sa.event.listen(connection, "after_cursor_execute", _after_statement)
+    _sessions[connection] = ref(session)
+
+
+def _after_statement(connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:
+    # With RETURNING, SQLite counts the rows only when they are fetched.
+    if CHANGES_ROWS.match(statement) and (cursor.rowcount or cursor.description):
+        _tell("after_write", _sessions[connection](), connection)
+
+
+def _open_transactions(session: Session) -> Iterator[SessionTransaction]:
+    transaction = session.get_nested_transaction() or session.get_transaction()
+    while transaction is not None:
+        yield transaction
+        transaction = transaction.parent
+
+
+def _unflushed(session: Session) -> Unflushed:
+    """Return a key for each change that awaits a flush. The keys hold ids, whose objects the values keep alive."""
+    changes: Unflushed = {("deleted", id(row)): row for row in session.deleted}
+    for row in session.new:
+        values = [value for value in vars(row).values() if value is not None]
+        changes["new", id(row), *map(id, values)] = values
+    for row in session.dirty:
+        state = sa.inspect(row)
+        for attribute in (*state.mapper.column_attrs, *state.mapper.relationships):
+            history = state.attrs[attribute.key].history
+            changes |= {(id(row), attribute.key, id(value)): value for value in (*history.added, *history.deleted)}
+    return changes
+
+
+def _has_error_in_flight(session: Session, outer_error_id: int) -> bool:
+    """Return whether the rollback that is in progress was called while an exception was handled."""
+
+    async def callers_error() -> BaseException | None:
+        return sys.exception()
+
+    # An AsyncSession works in a greenlet, which does not see its caller's exception.
+    error = sys.exception() or (sa.util.await_only(callers_error()) if proxy_of(session) and is_in_greenlet() else None)
+    if error is not None and id(error) != outer_error_id:
+        return True
+    # `async_sessionmaker.begin()` even exits in another asyncio task. Such a block rolls back only after an error.
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    inner = takewhile(lambda frame: frame.f_globals.get("__name__", "").startswith((__name__, "sqlalchemy.")), frames)
+    return any(frame.f_code.co_name == "__exit__" for frame in inner)
