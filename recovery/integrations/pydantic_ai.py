@@ -5,27 +5,39 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field, fields, is_dataclass
+from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final, Literal
+from functools import partial
+from typing import Any, Final, Literal, NoReturn
 from weakref import WeakKeyDictionary
 
 from recovery import handlers
 from recovery.errors import Misconfigured
+from recovery.model.encoding.canonical import content_hash
+from recovery.model.workflows.once_arguments import argument_snapshot
+from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
 try:
+    from pydantic import ValidationError
     from pydantic_ai import (
         AgentRunResult,
         ModelAPIError,
+        ModelMessage,
         ModelResponse,
+        ModelRetry,
         RunContext,
+        RunUsage,
         UnexpectedModelBehavior,
         durable_exec,
     )
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
+    from pydantic_ai.exceptions import ToolRetryError
 except ImportError as error:
     raise ImportError("Durable needs pydantic-ai 2.85 or later: pip install -U pydantic-ai-slim") from error
 
@@ -51,6 +63,24 @@ SAME_PROMPT: Final = (
     "order. Name the subject in the prompt, or loop over a list from task.once."
 )
 TOOL_CHANGED: Final = "A stored tool call no longer fits the agent's tools"
+TOOL_REMEDY: Final = (
+    "{name!r}. Restore that tool's name and parameters, and retry. If its prepare= depends on data that changes, read "
+    "that data with task.once before the run."
+)
+OTHER_FILE: Final = (
+    "In a replay of the agent {name!r}, an attachment has another file id or URL query. If it is another file, the "
+    "stored answer is wrong. Upload the file, or sign the URL, with task.once."
+)
+VERDICT_KEPT: Final = (
+    "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
+    "effects may differ. Read and change its data with current_steps().once."
+)
+OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
+VERDICT_REMEDY: Final = (
+    "The first result cannot be restored. Let validators read what can vary with task.once. To begin anew, use "
+    "`recovery retry --from-start`."
+)
+DEPS_CHANGED: Final = "The tool {name!r} changed the run's deps, which a replay will not do. Return the new value."
 OUTPUT_REPEATED: Final = (
     "The output function {name} runs again in each replay. If it has a side effect, make it async, and put that effect "
     "in current_steps().once."
@@ -58,6 +88,7 @@ OUTPUT_REPEATED: Final = (
 LABEL_BYTES_MAX: Final = 50
 """A step's name has room for two labels, a hash and three numbers."""
 REJECTED: Final = " was rejected"
+REJECTIONS: Final = (ModelRetry, ToolRetryError, ValidationError)
 
 
 @dataclass
@@ -86,6 +117,184 @@ class _AgentRun:
     has_effect: bool = False
     """Whether a tool has succeeded in this turn."""
     has_unstored_error: bool = False
+    is_stream: bool = False
+    """Whether the caller gets the messages from `run_stream`, whose last ones no capability can reach."""
+    tool_name: str = ""
+    """The tool that was called last."""
+    last_turn: int = 0
+    """The last turn that an earlier run has stored."""
+    doubted_turn: int | None = None
+    """A replayed turn whose output was rejected, without a stored verdict that says so."""
+    first_run_id: str | None = None
+    """None if release 0.8.0 has begun the run."""
+    began_at: datetime = field(default_factory=partial(datetime.now, UTC))
+    stored_time: datetime | None = None
+    """When the latest step ended. This is the same in each replay."""
+
+    async def begin(self) -> None:
+        """Find the stored run by its prompt, or begin a new one. Fail rather than mix up two runs."""
+        steps = handlers.current_steps()
+        prompt = self.context.prompt or ()
+        parts = [prompt] if isinstance(prompt, str) else prompt
+        digest = hashlib.sha256(b"\0".join(map(_content_of, parts))).hexdigest()[:8]
+        agent = _shortened(self.agent_name)
+        counts = _ledger().run_counts
+        counts[f"{agent} {digest}"] += 1
+        self.name = f"{agent} {digest} {counts[f'{agent} {digest}']}"
+        if counts[f"{agent} {digest}"] > 1 and (self.context.deps is not None or self.context.messages):
+            warn_once(SAME_PROMPT.format(name=self.agent_name))
+        self.load(await steps._names_ahead())
+        starts = {name for name in self.stored_names if name.endswith(": start") and name.rsplit(" ", 3)[0] == agent}
+        if starts and f"{self.name}: start" not in starts:
+            _fail(OTHER_PROMPT, PROMPT_REMEDY)
+        start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
+
+        async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
+            return start
+
+        if (first := await steps.named(f"{self.name}: start").once(_mark, self.name)) is None:
+            return
+        if first["content"] != start["content"]:
+            _fail(OTHER_PROMPT, PROMPT_REMEDY)
+        if first["files"] != start["files"]:
+            warn_once(OTHER_FILE.format(name=self.agent_name))
+            _stored_steps().note_difference(f"{self.name}: start")
+        self.first_run_id = first["run_id"]
+        self.stored_time = datetime.fromisoformat(first["at"])
+
+    async def take_step(self, operation_id: DurableOperationId, name: str, body: Callable[[], Awaitable[Any]]) -> Any:
+        """Run one of pydantic-ai's operations, or return its stored result."""
+        is_model_call = isinstance(operation_id, durable_exec.ModelRequestId)
+        is_tool_call = isinstance(operation_id, durable_exec.ToolsetCallToolId)
+        step_name = self.next_step(operation_id, name)
+        is_stored = _stored_steps().number_of(step_name) is not None
+        if is_model_call:
+            self.is_replaying = is_stored
+        if is_tool_call and not is_stored and self._has_later_turns():  # The model was told that it did not run.
+            _fail(TOOL_CHANGED, TOOL_REMEDY.format(name=step_name))
+        errors: list[ModelAPIError] = []
+
+        async def agent_step(_name: str) -> str | handlers.Unstored:
+            handlers.inside_step.set(NOT_MARKED)
+            if is_tool_call:
+                return _as_text(await self._call_tool(body))
+            if not is_model_call:
+                return _as_text(await _with_cost_of_helpers(body, self))
+            try:
+                return _as_text(_with_facts(_with_cost(await body())))
+            except ModelAPIError as error:  # A fallback may still answer this turn.
+                errors.append(error)
+                return handlers.Unstored()
+
+        label = f"the tool {self.tool_name!r}" if is_tool_call else f"the agent's {step_name.rpartition(': ')[2]}"
+        text = await handlers.current_steps().named(step_name)._labelled(label).once(agent_step, step_name)
+        self.has_unstored_error = bool(errors)
+        if errors:
+            self.turn -= 1
+            raise errors[0]
+        result = json.loads(text)
+        if (is_model_call or is_tool_call) and (facts := result.pop(METADATA_KEY, None)):
+            self.stored_time = datetime.fromisoformat(facts["at"])
+            if is_stored and facts.get("usage"):
+                self.context.usage.incr(durable_exec.JSON_CODEC.load(RunUsage, facts["usage"]))
+        return result
+
+    async def _call_tool(self, body: Callable[[], Awaitable[Any]]) -> object:
+        """Return a tool's result, with what other agents have added to the run's usage meanwhile."""
+        usage = deepcopy(self.context.usage)
+        deps = _snapshot_of(self.context.deps)
+        result = await _with_cost_of_helpers(body, self)
+        if _snapshot_of(self.context.deps) != deps:
+            warn_once(DEPS_CHANGED.format(name=self.tool_name))
+        if self.context.usage == usage:
+            return _with_facts(result)
+        return _with_facts(result, usage=durable_exec.JSON_CODEC.dump(RunUsage, self.context.usage - usage))
+
+    def notice_tool(self, name: str) -> None:
+        """Record that a tool is about to be called."""
+        self.tool_name = name
+
+    def notice_output(self, messages: Sequence[ModelMessage]) -> None:
+        """Record that an output is being validated. Only `run_stream` does that before it has added the response."""
+        self.is_stream |= not (messages and isinstance(messages[-1], ModelResponse))
+
+    def notice_effect(self) -> None:
+        """Record that this turn must not be taken again."""
+        self.has_effect = True
+
+    def notice_rejection(self) -> None:
+        """Record that this turn's output was rejected, and that no stored verdict has confirmed that."""
+        self.doubted_turn = self.turn
+
+    async def validated(self, output: Any, output_context: Any, validate: Callable[[], Awaitable[Any]]) -> Any:
+        """Run the output function and the validators, but return or raise what they did the first time."""
+        self.counts[self.turn, "verdict"] += 1
+        name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
+        steps = handlers.current_steps().named(name)
+        rejection = None
+        try:
+            output = await validate()
+        except REJECTIONS as error:
+            rejection = error
+        verdict = _verdict_of(output, rejection)
+        if _stored_steps().number_of(name) is not None:
+            _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
+            first = json.loads(await steps.once(_mark, name))
+            is_fresh_result = output_context.has_function and "output" in first and rejection is None
+            if first != verdict and not is_fresh_result:
+                warn_once(VERDICT_KEPT.format(name=self.agent_name))
+                return _restored(first, output, output_context.output_type)
+        elif not (self.is_replaying and _stored_steps().names_ahead()):
+            await steps._record(partial(_mark, name), _as_text(verdict))
+        elif rejection:
+            self.notice_rejection()
+        if rejection:
+            raise rejection
+        return output
+
+    def check_rejection(self) -> None:
+        """Fail rather than replace output with which the handler has already gone on."""
+        if self.doubted_turn == self.turn and self._ended_here():
+            _fail(OTHER_VERDICT, VERDICT_REMEDY)
+
+    def _ended_here(self) -> bool:
+        """Whether an earlier run took further steps after this turn, without asking the model again."""
+        if self.turn != self.last_turn or self.model_step() + REJECTED in self.rejections:
+            return False
+        return any(not name.startswith(f"{self.name}: ") for name in _stored_steps().names_ahead())
+
+    def _has_later_turns(self) -> bool:
+        """Whether an earlier run went beyond this turn. If it then gave up, a deploy may have repaired the agent."""
+        return (
+            self.turn < self.last_turn and f"{self.name}: model call {self.last_turn}{REJECTED}" not in self.rejections
+        )
+
+    def set_times(self, messages: Sequence[ModelMessage]) -> None:
+        """Give the requests since the last response the time of the latest step."""
+        for message in reversed(messages):
+            if isinstance(message, ModelResponse) or message.run_id != self.context.run_id or not self.stored_time:
+                return
+            timed: Any
+            for timed in (message, *message.parts):
+                if (time := getattr(timed, "timestamp", None)) and time.timestamp() >= self.began_at.timestamp():
+                    timed.timestamp = self.stored_time
+
+    def end(self, result: AgentRunResult[Any]) -> AgentRunResult[Any]:
+        """Return the result with the ids and times of the first run. Fail if that run did not end here."""
+        if self._has_later_turns():
+            _fail(OTHER_VERDICT, VERDICT_REMEDY)
+        if self.first_run_id is None or self.is_stream:
+            return result
+        self.set_times(result.all_messages())
+        run_id = result.run_id
+        # pydantic-ai asks for an id before it shows the prompt, and finds its new messages by that id until now.
+        owner: Any
+        for owner in (*result.all_messages(), getattr(result, "_state", None)):
+            if getattr(owner, "run_id", None) == run_id:
+                owner.run_id = self.first_run_id
+                if owner.conversation_id == durable_exec.conversation_id_from_run_id(run_id):
+                    owner.conversation_id = durable_exec.conversation_id_from_run_id(self.first_run_id)
+        return result
 
     def model_step(self) -> str:
         """Return the name of the current turn's model call."""
@@ -95,6 +304,7 @@ class _AgentRun:
         """Return the name of the next step. A rejected turn is skipped, so that the model is asked again."""
         if isinstance(operation_id, durable_exec.ModelRequestId):
             self._check_tools_of_turn()
+            self.check_rejection()
             self.has_effect = False
             self.turn += 1
             while self._is_asked_again():
@@ -113,6 +323,8 @@ class _AgentRun:
         for name in names:
             if name.startswith(f"{self.name}: tool "):
                 self.stored_tools[int(name.rpartition(" ")[2].partition(".")[0])].add(name)
+            elif (turn := name.removeprefix(f"{self.name}: model call ")) != name and turn.isdigit():
+                self.last_turn = int(turn)
 
     def _is_asked_again(self) -> bool:
         """Whether this turn was rejected and ended its attempt. If the handler went on, a replay must too."""
@@ -124,7 +336,7 @@ class _AgentRun:
     def _check_tools_of_turn(self) -> None:
         """Fail if a stored tool call was not replayed. The model would be told that it never ran."""
         for name in sorted(self.stored_tools[self.turn]):
-            _fail(TOOL_CHANGED, f"{name!r}. Restore that tool's name and parameters, and retry.")
+            _fail(TOOL_CHANGED, TOOL_REMEDY.format(name=name))
 
 
 _ledgers: Final[WeakKeyDictionary[object, _Ledger]] = WeakKeyDictionary()
@@ -175,69 +387,141 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         run = _AgentRun(self.name, ctx)
         _agent_runs().append(run)
         try:
-            await _begin(run)
+            await run.begin()
             try:
-                return await super().wrap_run(ctx, handler=handler)
+                return run.end(await super().wrap_run(ctx, handler=handler))
             except Exception as error:
                 if run.has_unstored_error:  # A handler that caught it would take a path that no replay could follow.
                     steps._run.replay.fail(error)
                 if run.has_effect or not isinstance(error, UnexpectedModelBehavior):
                     raise
                 rejection = error
+            run.check_rejection()
             # Otherwise every attempt would replay the same unusable response.
             await steps.named(name := run.model_step() + REJECTED).once(_mark, name)
             raise rejection
         finally:
             _agent_runs().remove(run)
 
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """Derive a new conversation's id from the run's, so that a replay can restore both."""
+        return durable_exec.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def before_model_request(self, ctx: RunContext[Any], request_context: Any) -> Any:
+        """Set the request's times now, because some models store a hash of the messages that they get."""
+        for run in _current_run():
+            run.set_times(ctx.messages)
+            run.set_times(request_context.messages)
+        return await super().before_model_request(ctx, request_context)
+
+    async def before_tool_execute(self, ctx: RunContext[Any], *, call: Any, args: Any, **_: Any) -> Any:
+        """Note the tool's name for errors. The step of an MCP tool has only its server's name."""
+        for run in _current_run():
+            run.notice_tool(call.tool_name)
+        return args
+
+    async def on_output_validate_error(self, ctx: RunContext[Any], *, error: Exception, **_: Any) -> Any:
+        """Note that the output's own type has rejected it."""
+        for run in _current_run():
+            run.notice_rejection()
+        raise error
+
     async def after_tool_execute(self, ctx: RunContext[Any], *, result: Any, **_: Any) -> Any:
         """Note that this turn must not be taken again."""
         for run in _current_run():
-            run.has_effect = True
+            run.notice_effect()
         return result
 
     async def wrap_output_process(self, ctx: RunContext[Any], *, output_context: Any, output: Any, handler: Any) -> Any:
-        """Warn if an output function, which is not a step, is about to run for a stored response."""
+        """Keep the first verdict on an output. Warn if an output function, which is not a step, runs again."""
         if output_context.has_function and any(run.is_replaying for run in _current_run()):
             warn_once(OUTPUT_REPEATED.format(name=output_context.function_name or f"of {self.name!r}"))
-        return await super().wrap_output_process(ctx, output_context=output_context, output=output, handler=handler)
+        process = partial(
+            super().wrap_output_process, ctx, output_context=output_context, output=output, handler=handler
+        )
+        if ctx.partial_output or not _current_run():
+            return await process()
+        (run,) = _current_run()
+        run.notice_output(ctx.messages)
+        if output_context.has_function or getattr(ctx.agent, "_output_validators", True):
+            return await run.validated(output, output_context, process)
+        try:
+            return await process()
+        except REJECTIONS:  # Another capability's hook has rejected the output.
+            run.notice_rejection()
+            raise
 
 
-async def _begin(run: _AgentRun) -> None:
-    """Find an agent's stored run by its prompt, or begin a new one. Fail rather than mix up two runs."""
-    steps = handlers.current_steps()
-    prompt = run.context.prompt or ()
-    parts = [prompt] if isinstance(prompt, str) else prompt
-    digest = hashlib.sha256(b"\0".join(map(_content_of, parts))).hexdigest()[:8]
-    agent = _shortened(run.agent_name)
-    counts = _ledger().run_counts
-    counts[f"{agent} {digest}"] += 1
-    run.name = f"{agent} {digest} {counts[f'{agent} {digest}']}"
-    if counts[f"{agent} {digest}"] > 1 and (run.context.deps is not None or run.context.messages):
-        warn_once(SAME_PROMPT.format(name=run.agent_name))
-    run.load(await steps._names_ahead())
-    starts = {name for name in run.stored_names if name.endswith(": start") and name.rsplit(" ", 3)[0] == agent}
-    if starts and f"{run.name}: start" not in starts:
-        _fail(OTHER_PROMPT, PROMPT_REMEDY)
-    await steps.named(f"{run.name}: start").once(_mark, run.name)
+def _verdict_of(output: object, rejection: BaseException | None = None) -> dict[str, Any]:
+    """Describe as JSON what the validators have raised or returned."""
+    if rejection is not None:
+        cause = rejection.__cause__ if isinstance(rejection, ToolRetryError) else rejection
+        return {"retry": cause.message if isinstance(cause, ModelRetry) else None}
+    if not isinstance(output, Iterator):  # Encoding would consume it.
+        with suppress(TypeError, ValueError):
+            value = durable_exec.JSON_CODEC.dump(Any, output)
+            is_plain = type(value) is type(output) and value == output
+            return {"output": value, "type": None if is_plain else type(output).__name__}
+    return {"output": None, "type": type(output).__name__}
+
+
+def _restored(verdict: dict[str, Any], output: object, output_type: object) -> Any:
+    """Raise or return what a stored verdict describes. `output` is what this replay has instead."""
+    if verdict.get("retry") is not None:
+        raise ModelRetry(verdict["retry"])
+    if _verdict_of(output) == verdict:
+        return output
+    for kind in (Any, output_type, type(output)) if "output" in verdict else ():
+        with suppress(Exception):  # Loading runs the validators of the user's type.
+            if _verdict_of(restored := durable_exec.JSON_CODEC.load(kind, verdict["output"])) == verdict:
+                return restored
+    return _fail(OTHER_VERDICT, VERDICT_REMEDY)
+
+
+def _snapshot_of(deps: object) -> object:
+    """Encode the data in `deps`. A dataclass is encoded field by field, because some fields hold clients."""
+    values = [getattr(deps, each.name, None) for each in fields(deps)] if is_dataclass(deps) else [deps]
+    return argument_snapshot(partial(lambda *_: None, *values))
+
+
+def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
+    """Hash a prompt's content, and apart from that its references to files, which can vary for one file."""
+    content = [(hashlib.sha256(_content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
+    files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
+    return {"content": content_hash(_as_text(content)), "files": content_hash(_as_text(files))}
+
+
+def _with_facts(result: Any, **facts: object) -> object:
+    """Add the time and other facts to the result of a model call or a tool call. Release 0.8.0 ignores them."""
+    return {**result, METADATA_KEY: {"at": datetime.now(UTC).isoformat(), **facts}}
+
+
+def _as_text(value: object) -> str:
+    """Encode a step's result as text, so that keys keep their order. Lone surrogates are escaped."""
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode()
 
 
 def _content_of(part: object) -> bytes:
-    """Return what identifies a part of a prompt. The query of a URL is left out, because it may be a signature."""
+    """Return what a part of a prompt adds to its run's name. A URL's query is left out: it may be a signature."""
     if isinstance(data := getattr(part, "data", None), bytes):
         return data
     text = part if isinstance(part, str) else str(getattr(part, "url", "")).partition("?")[0]
     return text.encode(errors="backslashreplace")
 
 
-def _fail(summary: str, details: str) -> None:
+def _fail(summary: str, details: str) -> NoReturn:
     """Fail the task permanently, in a way that neither the agent nor the handler can catch."""
-    replay = handlers.current_steps()._run.replay
-    replay.fail(handlers.Failed(summary, details, retryable=False))
+    fail: Callable[[BaseException], NoReturn] = handlers.current_steps()._run.replay.fail
+    fail(handlers.Failed(summary, details, retryable=False))
 
 
 async def _mark(_name: str) -> None:
     """Do nothing. A step with this function only records that it was reached."""
+
+
+def _stored_steps() -> StoredSteps:
+    stored: StoredSteps = handlers.current_steps()._run.replay.stored
+    return stored
 
 
 def _agent_runs() -> list[_AgentRun]:
@@ -275,27 +559,7 @@ class _StepBackend(JournalCallableOperationBackend[object]):
         runs = (run for run in reversed(_agent_runs()) if run.agent_name == self._agent_name)
         if (run := next(runs, None)) is None:  # This is work before or after a run, such as closing a workspace.
             return await body()
-        step_name = run.next_step(operation_id, name)
-        run.is_replaying |= is_model_call
-        errors: list[ModelAPIError] = []
-
-        async def agent_step(_name: str) -> str | handlers.Unstored:
-            handlers.inside_step.set(NOT_MARKED)
-            if not is_model_call:
-                return json.dumps(await _with_cost_of_helpers(body, run))  # As text, so that keys keep their order.
-            run.is_replaying = False
-            try:
-                return json.dumps(_with_cost(await body()))
-            except ModelAPIError as error:  # A fallback may still answer this turn.
-                errors.append(error)
-                return handlers.Unstored()
-
-        stored = await handlers.current_steps().named(step_name).once(agent_step, step_name)
-        run.has_unstored_error = bool(errors)
-        if errors:
-            run.turn -= 1
-            raise errors[0]
-        return json.loads(stored)
+        return await run.take_step(operation_id, name, body)
 
 
 def _label(operation_id: DurableOperationId, name: str) -> str:

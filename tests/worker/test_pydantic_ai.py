@@ -6,11 +6,13 @@ import re
 import sys
 from contextlib import suppress
 from types import SimpleNamespace
+from typing import Annotated
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.orm import Session
 
-from recovery import App, Misconfigured, Queue, current_steps
+from recovery import App, Misconfigured, Permanent, Queue, current_steps
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from recovery.worker.workflows.rehearsal import rehearse
@@ -382,6 +384,127 @@ def test_11_35_the_guides_way_to_test_with_a_model_object(shop, ai):
     names["task_id"] = shop.send("support", {"prompt": "Go."}).task_id
     exec((ROOT / "docs/integrations/python-agents.md").read_text("utf-8").split("```py\n")[1].split("```")[0], names)
     assert ("refused" in shop.task(names["task_id"]).result, ai.events) == (True, [])
+
+
+@only_sqlite
+@pytest.mark.parametrize("form", ["text", "structure", "metadata", "query", "file id"])
+def test_11_35_another_attachment_fails_the_task_and_another_reference_needs_attention(shop, ai, caplog, form):
+    forms = {
+        "text": ai.library.TextContent,
+        "structure": lambda text: ai.library.StructuredContent({"ticket": text}),
+        "metadata": lambda text: ai.library.TextContent("ticket", metadata=text),
+        "query": lambda text: ai.library.ImageUrl(f"https://example.com/photo.png?id={text}"),
+        "file id": lambda text: ai.library.UploadedFile(text, "openai"),
+    }
+    agent = ai.agent()
+
+    async def handler(_, task):
+        await agent.run(["Read it.", forms[form](f"file-{len(ai.events)}")])
+        await task.sleep(1)
+
+    task = finished(shop, handler)
+    kinds = {"text": ["failed"], "structure": ["failed"], "metadata": []}.get(form, ["steps_differ"])
+    assert ([each.kind for each in shop.overview().attention], len(ai.events)) == (kinds, 1)
+    assert ("prompt differs" in str(task.reason)) == (kinds == ["failed"])
+    assert ("another file id" in caplog.text) == (kinds == ["steps_differ"])
+
+
+@only_sqlite
+@pytest.mark.parametrize("way", ["run", "stream"])
+def test_11_35_messages_can_go_to_a_call_or_the_error_says_how(shop, ai, way):
+    agent = ai.agent()
+
+    async def handler(_, task):
+        if way == "run":
+            result = await agent.run("Go.")
+        else:
+            async with agent.run_stream("Go.") as result:
+                async for _ in result.stream_text(delta=True):
+                    pass
+        ids = {(each.run_id, each.conversation_id) for each in (result, *result.new_messages())}
+        assert len(ids) == 1
+        await task.ask("boss", result.new_messages_json().decode())
+
+    task = finished(shop, handler)
+    assert task.state == "done" if way == "run" else "pass them through task.once" in task.reason
+
+
+@only_sqlite
+def test_11_35_a_replay_may_load_a_history_that_has_its_own_messages(shop, ai):
+    agent = ai.agent()
+    history = []
+
+    async def handler(_, task):
+        messages = (await agent.run("Go.", message_history=history)).new_messages()
+        await task.once(lambda: history.extend(messages))
+        await task.sleep(1)
+        return messages == history
+
+    assert finished(shop, handler).result is True
+
+
+@only_sqlite
+@pytest.mark.parametrize("was_free", [True, False])
+def test_11_35_an_output_type_that_decides_differently_fails_the_task(shop, ai, was_free):
+    from pydantic import AfterValidator
+
+    def is_free(hour):
+        assert hour != 9 or was_free != ("booked" in ai.events)
+        return hour
+
+    hours = ai.library.PromptedOutput(Annotated[int, AfterValidator(is_free)])
+    agent = answering(ai, lambda _: f'{{"response": {8 + len(ai.events)}}}', output_type=hours)
+
+    async def handler(_, task):
+        await agent.run("Go.")
+        await task.named("book").once(ai.events.append, "booked")
+        await task.named("rest").sleep(1)
+
+    assert ("ended differently" in finished(shop, handler).reason, ai.events[-1]) == (True, "booked")
+
+
+@pytest.mark.parametrize("end", ["wait", "error", "retry"])
+def test_11_35_a_verdict_needs_neither_the_handlers_lock_nor_a_budget(shop, engine, ai, end):
+    from tests.worker.replayed_agents import Row
+
+    Row.metadata.create_all(engine)
+    agent = ai.agent()
+
+    @agent.output_validator
+    async def reserve(context: ai.library.RunContext, text: str):
+        if context.deps.query(Row).count():
+            raise ai.library.ModelRetry("Taken.")
+        context.deps.execute(sa.insert(Row))
+        return text.upper()
+
+    async def handler(_, task):
+        with Session(engine) as session, session.begin():
+            output = (await agent.run("Go.", deps=session)).output
+        if end == "wait":
+            await task.sleep(1)
+        elif "failed" not in ai.events:
+            ai.events.append("failed")
+            raise Permanent if end == "retry" else ValueError
+        return output
+
+    task = finished(shop, handler, budget_usd=0.05 if end == "retry" else None)
+    if end == "retry":
+        task = run_request(shop, app_of(handler), shop.retry(task.task_id, budget_usd=1).task_id)
+    assert (task.result, "support 1" in ai.events) == ("DONE.", False)
+
+
+@only_sqlite
+@pytest.mark.parametrize("letters", [3_000, 6_000])
+def test_11_35_text_is_stored_compactly_and_a_large_result_names_its_tool(open_queue, ai, letters):
+    text = "λ" * letters + "\ud83d"
+    agent = ai.agent(("fetch", {}))
+    agent.tool_plain(lambda: text, name="fetch")
+
+    async def handler(_, task):
+        return (await agent.run("Go.")).all_messages()[2].parts[0].content == text
+
+    task = finished(open_queue(principal="firm", json_bytes_max=10_000), handler)
+    assert task.result if letters == 3_000 else re.search(r"the tool 'fetch'.*json_bytes_max", task.reason)
 
 
 def test_11_35_outside_a_task_the_agent_runs_as_usual(ai):

@@ -179,6 +179,12 @@ def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
     return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))
 
 
+def may_lock_sqlite(attempt: Attempt, url: sa.URL | None) -> bool:
+    """Like `has_transaction_on`, but only for SQLite, where that transaction keeps the worker from writing."""
+    drivers = (driver for driver in _driver_connections(attempt) if "sqlite" in type(driver).__module__)
+    return any(_is_in_transaction_on(driver, url) for driver in drivers)
+
+
 def _driver_connections(attempt: Attempt) -> list[Any]:
     while True:
         with suppress(RuntimeError):  # Retry if another thread of the handler changed the set during iteration.

@@ -71,7 +71,7 @@ class _DryReplay(Replay):
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
         super().__init__(queue, attempt, threads, threads, threads, queue.settings)
-        self._stored = self.stored = StoredSteps(items)
+        self._stored = StoredSteps(items)
         self._last = self.stored.next_number - 1
         self.unchecked = 0
         self.inconclusive_reason: str | None = None
