@@ -18,8 +18,9 @@ from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.open_tasks import OpenTasks
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.entries import longest_earlier_run
+from recovery.repositories.sql.entries import EntryKind, longest_earlier_run
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
+from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.tasks.lists import function_name
 from recovery.repositories.sql.tasks.time_ranges import number_range
 from recovery.repositories.sql.tasks.workers import WorkerSql
@@ -115,7 +116,8 @@ class WorkloadSql(Sql):
     def start_count(self, queue: str, function: str | None, seconds: float) -> float:
         """Return how many tasks of a queue, or of one of its functions, have started in the last `seconds`."""
         tasks = self.tables.tasks
-        has_started = (tasks.c.claimed_at > self.now - seconds, tasks.c.state != states.PENDING)
+        has_run = (tasks.c.state != states.PENDING) | (of_last_attempt(self.tables, "kind") == EntryKind.CHUNK.value)
+        has_started = (tasks.c.claimed_at > self.now - seconds, has_run)
         started = sa.select(tasks.c.number).where(unindexed_text(tasks.c.queue) == queue, *has_started)
         if function is not None:
             started = started.where(function_name(self.tables) == function)
@@ -225,7 +227,9 @@ class WorkloadSql(Sql):
     def _runs(self, *columns: sa.ColumnElement[Any]) -> sa.Select[Any]:
         """Select each task's function name and run time, followed by the given columns."""
         tasks = self.tables.tasks
-        seconds = tasks.c.ended_at - tasks.c.claimed_at
+        last = tasks.c.ended_at - tasks.c.claimed_at
+        chunk = sa.case((tasks.c.fence > 1, longest_earlier_run(self.tables, [EntryKind.CHUNK])))
+        seconds = sa.case((chunk > last, chunk), else_=last)  # A job's last chunk is often empty.
         return sa.select(function_name(self.tables), seconds, *columns).where(is_work(tasks))
 
     def _read(self, sample: Sample, query: sa.Select[Any]) -> list[Any]:

@@ -266,6 +266,26 @@ def test_4_45_a_job_that_does_not_advance_causes_a_warning(queue, caplog, change
     assert caplog.text.count("the same arguments") == warnings
 
 
+@pytest.mark.slow
+def test_4_45_healthy_jobs_raise_no_alarm_and_have_the_run_time_of_a_chunk(queue, clock):
+    app = App()
+    concerns = []
+
+    @app.task
+    def sync(tenant: int, page: int = 0):
+        if tenant == 15:
+            concerns.extend(queue.overview().attention)
+        if page < 3:
+            clock.advance(10)
+            return NextChunk(page=page + 1)
+        return None
+
+    queue.send_all([sync.message(tenant) for tenant in range(30)])
+    run_claimable(queue, app)
+    assert "falling behind" not in str([concern.sentence for concern in concerns])
+    assert queue.workload().functions[0].median_seconds == 10
+
+
 def test_4_45_shutdowns_count_only_since_the_last_chunk(queue):
     app = App()
     runs = []

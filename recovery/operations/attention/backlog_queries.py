@@ -231,7 +231,8 @@ class BacklogSql(Sql):
             is_member,
             tasks.c.available_at > tasks.c.received_at,
             run.c.claimed_at > self.now - history.steps * STEP_SECONDS,
-            run.c.kind.is_distinct_from(EntryKind.CHUNK.value),  # The entries of the chunks before it are gone.
+            # A job in chunks has been in the queue all along, unless it leaves gaps.
+            run.c.kind.is_distinct_from(EntryKind.CHUNK.value) | (tasks.c.available_at <= run.c.ended_at),
             previous_end.is_(None) | run.c.kind.in_((EntryKind.SUSPENDED.value, EntryKind.SLEPT.value)),
         )
         runs = sample.source.join(run, is_same(run.c.number, tasks.c.number) & (run.c.subject == TASK))

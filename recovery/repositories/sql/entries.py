@@ -276,13 +276,15 @@ def is_failed_attempt(tables: Tables) -> sa.ColumnElement[bool]:
     return is_same(journal.c.number, tables.tasks.c.number) & (journal.c.subject == TASK) & has_failed
 
 
-def longest_earlier_run(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Build a subquery for the duration of a workflow's longest earlier run, in seconds.
+def longest_earlier_run(
+    tables: Tables, kinds: Sequence[EntryKind] = (EntryKind.SUSPENDED, EntryKind.SLEPT, EntryKind.CHUNK)
+) -> sa.ScalarSelect[Any]:
+    """Build a subquery for the duration of a task's longest earlier run, in seconds.
 
-    A run lasts from a claim until the workflow next waits or sleeps.
+    A run lasts from a claim until a workflow next waits or sleeps, or a chunk is stored.
     """
     journal = tables.journal
-    is_wait = (journal.c.kind == EntryKind.SUSPENDED.value) | (journal.c.kind == EntryKind.SLEPT.value)
+    is_wait = sa.or_(*(journal.c.kind == kind.value for kind in kinds))
     longest = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at))
     return longest.where(
         journal.c.number == tables.tasks.c.number, journal.c.subject == TASK, is_wait
