@@ -30,7 +30,9 @@ class Provider:
     bad: object = ()
     """The items that never succeed. The run ends when all other tasks have ended."""
     arrival_seconds: float = 0
-    """The time between two tasks."""
+    """The time between two good tasks."""
+    bad_priority: int = 0
+    bad_tenant: int = 0
 
 
 def with_bad_items(bad, **options):
@@ -41,7 +43,18 @@ def with_rate(requests, seconds):
     return Provider(lambda items, run: sum(at > run.seconds - seconds for at, _ in run.answered) >= requests)
 
 
+def with_bucket(answer_seconds):
+    """Allow a burst of five requests, and one more each second."""
+
+    def is_empty(items, run):
+        return any(run.seconds - at < count - 4 for count, (at, _) in enumerate(reversed(run.answered), 1))
+
+    return Provider(is_empty, lambda items, run: answer_seconds)
+
+
 PROVIDERS = {
+    "bucket": with_bucket(0.15),
+    "far bucket": with_bucket(0.3),
     "outage": Provider(lambda items, run: run.seconds < 3_600),
     "rate": with_rate(5, 5),
     "slow rate": with_rate(3, 60),
@@ -52,6 +65,9 @@ PROVIDERS = {
     "one item": with_bad_items({7}, arrival_seconds=0.05),
     "1% bad": with_bad_items(BAD_PERCENT),
     "1,000 bad": with_bad_items(range(1_000)),
+    "bad tenant": with_bad_items(range(300), tasks=340, bad_tenant=1, arrival_seconds=5),
+    "bad urgent": with_bad_items(range(300), tasks=340, bad_priority=1, arrival_seconds=5),
+    "bad around": with_bad_items({*range(30), *range(70, 100)}, tasks=100),
 }
 
 
@@ -71,10 +87,11 @@ class Run:
 def simulate(provider, *, postpones):
     """Run a worker until the good tasks have ended, or for two hours."""
     run = Run(unfinished=set(range(provider.tasks)).difference(provider.bad))
+    first_good = min(run.unfinished)
     app = App()
 
     @app.task(batch=100, timeout_seconds=TIMEOUT_SECONDS, backoff=Backoff(15, 4, 3_600))
-    def embed(items: list[int]):
+    def embed(items: list[int], tenant: int):
         run.sizes.append(len(items))
         run.seconds = clock.now - began_at
         seconds = provider.seconds(items, run)
@@ -88,6 +105,12 @@ def simulate(provider, *, postpones):
             raise Postponed(seconds=5) if postpones else ConnectionError()
         run.answered.append((run.seconds, len(items)))
 
+    def message(item):
+        is_bad = item in provider.bad
+        delay = max(0, item - first_good) * provider.arrival_seconds
+        options = {"message_id": str(item), "delay": delay, "priority": is_bad * provider.bad_priority}
+        return embed.using(**options).message([item], is_bad * provider.bad_tenant)
+
     def report(outcome):
         item = int(outcome.message_id)
         if outcome.state in ("done", "failed") and item in run.unfinished:
@@ -100,10 +123,7 @@ def simulate(provider, *, postpones):
     with temporary_queue(lease_seconds=3_600) as queue, quick_timeouts, contextlib.redirect_stderr(io.StringIO()):
         clock = queue.settings.clock
         began_at = clock.now
-        items = range(provider.tasks)
-        queue.send_all(
-            [embed.using(message_id=str(item), delay=item * provider.arrival_seconds).message([item]) for item in items]
-        )
+        queue.send_all([message(item) for item in range(provider.tasks)])
         worker = Worker(queue, app, report=report)
         worker.run()
     return run

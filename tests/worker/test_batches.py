@@ -4,6 +4,7 @@ import asyncio
 import logging
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
@@ -835,6 +836,7 @@ def test_4_46_only_a_possible_outage_stops_the_splitting(queue, way, error, wait
     worker.run()
     untried = column(queue, "attempts").count(0)
     assert untried >= 24 if waits else untried == 0
+    assert len(queue.claim_batch("next worker", 32)) == untried
 
 
 @plain
@@ -848,3 +850,10 @@ def test_4_40_slow_hooks_take_turns_with_batches(queue, way, clock):
     send_each(queue, double, range(6))
     outcomes = run_claimable(queue, way.app)
     assert ("".join(order), sum(outcome.is_put_off for outcome in outcomes)) == ("hbhbhbh", 2)
+
+
+@plain
+def test_4_41_a_dict_with_defaults_fills_its_gaps(queue, way):
+    send_each(queue, way.task(batch=10, name="count")(lambda numbers: Counter([1, 1])), range(3))
+    run_claimable(queue, way.app)
+    assert column(queue, "result") == [[0], [2], [0]]

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
     ("name", "postpones", "requests_max", "failed_max", "timed_out_max"),
     [  # The comments have the requests of release 0.8.0.
         ("rate", False, 100, 0, 0),  # 451, and 5 failed tasks
+        ("bucket", False, 150, 0, 0),
         ("rate", True, 17, 0, 0),  # 17
         ("size", False, 105, 0, 0),  # 105
         ("size", True, 80, 0, 0),  # 195
@@ -48,3 +49,10 @@ def test_4_46_good_tasks_get_past_a_run_of_bad_ones():
     run = simulate(PROVIDERS["1,000 bad"], postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
     assert run.seconds < 100 + 300  # Release 0.8.0 takes 100 s.
+
+
+@pytest.mark.parametrize(("name", "last_arrival"), [("bad tenant", 195), ("bad urgent", 195), ("bad around", 0)])
+def test_4_46_bad_records_are_no_outage_while_other_tasks_succeed(name, last_arrival):
+    run = simulate(PROVIDERS[name], postpones=False)
+    assert (run.unfinished, run.failed) == (set(), 0)
+    assert run.seconds < last_arrival + 120

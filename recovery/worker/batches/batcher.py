@@ -20,7 +20,7 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import checked_backoff
 from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
-from recovery.worker.batches.outages import Outages
+from recovery.worker.batches.outages import Outages, Throttling
 from recovery.worker.batches.small_calls import SmallCalls
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
@@ -90,6 +90,7 @@ class Batcher:
         self._claimed_at = self._shrunk_at = -math.inf
         self._size = CallSize(callee.batch or 0, callee.timeout_seconds)
         self._small_calls = SmallCalls(queue, callee)
+        self._throttling = Throttling(callee.batch or 0)
         self.outages = Outages(callee.batch or 0)
         self._needed_size = tasks_max
         """How much of the last claim would have been enough for its largest call."""
@@ -158,8 +159,7 @@ class Batcher:
     def next_call(self, now: float, *, is_fresh: bool) -> Attempt:
         """Remove the next group, and return the attempt that runs it. `is_fresh` if it was claimed just now."""
         has_waited = bool(self._begun) or not is_fresh
-        probe = self._take_probe() if self.outages.needs_probe else None
-        self.outages.begin_call(probe)
+        probe = self._take_probe()
         members = self._take_members(self._size.items(now)) if probe is None else [probe]
         for member in members:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
@@ -175,9 +175,8 @@ class Batcher:
         return group[:count]
 
     def _take_probe(self) -> Attempt | None:
-        """Remove the newest task from the split calls. It is the least likely to belong to a run of bad records."""
-        candidates = [member for group in self._begun for member in group]
-        probe = max(reversed(candidates), key=lambda member: member.claim.received_at or 0.0, default=None)
+        if (probe := self.outages.choose_probe(member for group in self._begun for member in group)) is None:
+            return None
         others = ([member for member in group if member is not probe] for group in self._begun)
         self._begun = deque(filter(None, others))
         return probe
@@ -196,6 +195,14 @@ class Batcher:
             self._size.notice_loss(items, now)
         elif call.interrupts.has_timed_out() and ending.kind is Kind.FAILED and self._size.notice_timeout(items, now):
             warn_once(TIMED_OUT.format(name=self._callee.name))
+
+    def throttle_seconds(self, call: MergedCall, ending: Ending, now: float) -> float:
+        """Return how long to wait after a call, before its tasks are merged again. Usually that is 0."""
+        if ending.kind is Kind.DONE:
+            self._throttling.notice_success(call)
+        elif ending.may_be_outage and (split := self._splits.get(call.members[0])) is not None:
+            return self._throttling.notice_failure(call, split.failed_calls, now)
+        return 0.0
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
         """Let the tasks of a call run again, in smaller calls. Return those that have lost their claims instead."""
@@ -251,10 +258,9 @@ class Batcher:
         self._new.clear()
         return attempts
 
-    def take_all(self) -> list[Attempt]:
-        """Remove and return all waiting tasks, including those of split calls."""
-        attempts = [attempt for group in (*self._begun, *self._new) for attempt in group]
-        self._new.clear()
+    def take_begun(self) -> list[Attempt]:
+        """Remove and return the tasks of split calls."""
+        attempts = [attempt for group in self._begun for attempt in group]
         self._begun.clear()
         return attempts
 

@@ -1,8 +1,10 @@
-"""Tells a provider that is down from a few bad items, so that a worker stops splitting calls (clause 4.46)."""
+"""Tells a provider that is down or busy from a few bad items, so that a worker stops splitting calls (clause 4.46)."""
 
 from __future__ import annotations
 
 import math
+import random
+from collections.abc import Iterable
 from typing import Final
 
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
@@ -11,39 +13,121 @@ FIRST_WAIT_SECONDS: Final = 1.0
 WAIT_SECONDS_MAX: Final = 30.0
 WARY_SECONDS: Final = 300.0
 """For how long after a failed probe a single failure is enough, as under a rate limit that keeps returning."""
+ASIDE_SECONDS: Final = 300.0
+"""The delay of suspects. It ends early when a call succeeds, or when no other task is left to try."""
+PROBE_SECONDS: Final = 5.0
+"""For how long a running probe keeps other calls from starting."""
+OUTAGES_MAX: Final = 2
+"""A task that has been a suspect in this many outages, between which other tasks succeeded, is probably bad."""
+THROTTLE_WAITS_MAX: Final = 3
+SUSPECTS_MAX: Final = 50_000
 
 
 class Outages:
-    """Asks for a *probe*, a call with one task, once more calls have failed in a row than one bad item explains."""
+    """Asks for a *probe*, a call with one task, once more calls have failed in a row than one bad item explains.
+
+    If the probe fails too, the other tasks of those calls are set aside as *suspects*.
+    """
 
     def __init__(self, batch: int) -> None:
         self._failures_max = batch.bit_length()
         self._failures = 0
+        self._successes = 0
         self._wait_seconds = 0.0
         self._wary_until = -math.inf
-        self.needs_probe = False
-        self.probe: Attempt | None = None
-        """The probe that is running. No other call starts meanwhile."""
+        self._needs_probe = False
+        self._probes: set[Attempt] = set()
+        self._suspects: dict[str, set[int]] = {}
+        """The outages of each suspect, by task id. The number of successes before an outage identifies it."""
+        self._are_suspects_aside = False
+        self._chance = random.Random(0)
 
-    def begin_call(self, probe: Attempt | None) -> None:
-        """Record that the next call has been chosen, and pass it if it is a probe."""
-        self.needs_probe = False
-        self.probe = probe
+    def is_probing(self, now: float) -> bool:
+        """Return whether other calls must wait for a probe."""
+        return any(now < probe.began_at + PROBE_SECONDS for probe in self._probes)
+
+    def choose_probe(self, split_tasks: Iterable[Attempt]) -> Attempt | None:
+        """Return the task to run alone next, if a probe is due: the last one that is no suspect, or else any."""
+        candidates = list(split_tasks) if self._needs_probe else []
+        self._needs_probe = False
+        if not candidates:
+            return None
+        untried = [attempt for attempt in candidates if attempt.claim.task_id not in self._suspects]
+        probe = untried[-1] if untried else self._chance.choice(candidates)
+        self._probes.add(probe)
+        return probe
 
     def notice_end(self, call: Attempt, ending: Ending, now: float) -> float:
         """Record how a call has ended. Return the seconds to wait if the provider seems to be down, or else 0."""
-        was_probe = call is self.probe
-        if was_probe:
-            self.probe = None
+        if call in self._probes:
+            self._probes.remove(call)
             self._wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
+        outages = [self._suspects.get(member.claim.task_id, set()) for member in call.members if self._suspects]
         if ending.kind in (Kind.DONE, Kind.PERMANENT):  # The provider answers.
+            self._successes += 1
             self._failures = 0
             self._wait_seconds = 0.0
-        # Bad items fail together again, so retries alone prove nothing.
-        self._failures += ending.may_be_outage and not call.is_retry
+            if call.is_merged and all(outages):  # It really was down.
+                self._suspects.clear()
+        self._needs_probe = False
+        if not ending.may_be_outage:
+            return 0.0
+        if any(len(earlier - {self._successes}) >= OUTAGES_MAX for earlier in outages):
+            self._wary_until = -math.inf
+            return 0.0
+        self._failures += not call.is_retry  # Bad items fail together again, so retries alone prove nothing.
         is_wary = now < self._wary_until
-        self.needs_probe = ending.may_be_outage and (is_wary or self._failures > self._failures_max)
-        if not (ending.may_be_outage and is_wary) or call.is_merged:
+        self._needs_probe = is_wary or self._failures > self._failures_max
+        if call.is_merged or not is_wary:
             return 0.0
         self._wait_seconds = min(2 * self._wait_seconds or FIRST_WAIT_SECONDS, WAIT_SECONDS_MAX)
         return self._wait_seconds
+
+    def set_aside(self, suspects: Iterable[Attempt]) -> None:
+        """Record that these tasks are released with a long delay, so that all others are tried first."""
+        if len(self._suspects) > SUSPECTS_MAX:
+            self._suspects.clear()
+        for attempt in suspects:
+            self._suspects.setdefault(attempt.claim.task_id, set()).add(self._successes)
+            self._are_suspects_aside = True
+
+    def recall_suspects(self) -> bool:
+        """Return whether any were set aside since the last call. The caller must then end their delay."""
+        were_aside = self._are_suspects_aside
+        self._are_suspects_aside = False
+        return were_aside
+
+
+class Throttling:
+    """Notices a rate limit that refills steadily. Some calls succeed then, so it never looks like an outage.
+
+    If one split has more failures than a few bad items explain, the worker waits and tries a full call. If that
+    succeeds, it does the same after each later failure, until waiting no longer helps.
+    """
+
+    def __init__(self, batch: int) -> None:
+        self._failures_max = max(batch.bit_length(), min(3 * batch.bit_length(), batch // 2))
+        self._does_waiting_help = False
+        self._waits = 0
+        self._first_wait_at = self._last_wait_at = self._gave_up_at = -math.inf
+
+    def notice_success(self, call: Attempt) -> None:
+        """Record that a merged call has succeeded."""
+        if self._waits and call.began_at > self._first_wait_at:
+            self._does_waiting_help = True
+            self._waits = 0
+
+    def notice_failure(self, call: Attempt, failures_in_split: int, now: float) -> float:
+        """Record that a merged call may have met a limit. Return the seconds to wait, or 0 to split it."""
+        is_suspicious = failures_in_split > self._failures_max and now >= self._gave_up_at + WARY_SECONDS
+        if call.began_at <= self._last_wait_at or not (self._waits or self._does_waiting_help or is_suspicious):
+            return 0.0
+        if self._waits == THROTTLE_WAITS_MAX:
+            self._gave_up_at = -math.inf if self._does_waiting_help else now
+            self._does_waiting_help = False
+            self._waits = 0
+            return 0.0
+        self._last_wait_at = now
+        self._first_wait_at = self._first_wait_at if self._waits else now
+        self._waits += 1
+        return self._waits * FIRST_WAIT_SECONDS

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 
-from recovery.model.exchange import Declined
+from recovery.errors import RecoveryError
+from recovery.model.exchange import Declined, Exchange
 from recovery.worker import endings
 from recovery.worker.batches.batcher import Batcher
 from recovery.worker.batches.merged_calls import MergedCall
-from recovery.worker.execution.attempt import Attempt, Ending
+from recovery.worker.batches.outages import ASIDE_SECONDS
+from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.state import RunState, WorkerState
 from recovery.worker.pool.ledger import Ledger
@@ -62,7 +65,12 @@ class Batches:
         for slots, batcher in state.batchers.items():
             # If calls cannot overlap, return to the loop after each, so that its outcomes are stored.
             is_sequential = self._is_inline or not state.renews_claims
-            while slots.free > 0 and batcher.has_tasks() and batcher.outages.probe is None and not state.stopping:
+            while (
+                slots.free > 0
+                and batcher.has_tasks()
+                and not batcher.outages.is_probing(state.now())
+                and not state.stopping
+            ):
                 if is_sequential and (calls or self._run.running):
                     break
                 now = state.now()
@@ -93,11 +101,22 @@ class Batches:
             self._end(batcher, {call: ending})
         if ending.pause is not None and not is_hook:
             self._put_behind(batcher, batcher.notice_postponement(call), str(ending.pause), 0.0)
-        may_wait = self._may_wait and slots.pause_after and not is_hook
-        if may_wait and (seconds := batcher.outages.notice_end(call, ending, now)):
+        if self._may_wait and slots.pause_after and not is_hook:
+            self._wait_for_provider(batcher, call, ending, now)
+
+    def _wait_for_provider(self, batcher: Batcher, call: Attempt, ending: Ending, now: float) -> None:
+        """Pause if the provider seems down or busy. `next_calls` then gives waiting tasks their places back."""
+        slots = self._state.slots_of[call.claim.queue]
+        if isinstance(call, MergedCall) and (seconds := batcher.throttle_seconds(call, ending, now)):
+            slots.wait_out(call, f"Calls fail as they would under a rate limit: {call.error_origin}.", seconds, now)
+        elif seconds := batcher.outages.notice_end(call, ending, now):
             reason = f"Calls keep failing, even with a single task: {ending.error}."
             slots.wait_out(call, reason, seconds, now)
-            self._put_behind(batcher, batcher.take_all(), reason, seconds)
+            suspects = batcher.take_begun()
+            batcher.outages.set_aside(suspects)
+            self._put_behind(batcher, suspects, reason, ASIDE_SECONDS)
+        elif ending.kind is Kind.DONE:
+            slots.recall_suspects()
 
     def _put_behind(self, batcher: Batcher, rest: Sequence[Attempt], reason: str, seconds: float) -> None:
         self._end(batcher, {each: endings.declined(each.claim, Declined.PAUSED, reason, seconds) for each in rest})
@@ -126,8 +145,15 @@ class Batches:
             if state.stopping or (now >= batcher.late_at() and state.renews_claims):
                 self._end(batcher, {each: endings.unbegun(each.claim) for each in batcher.take_unbegun(now)})
             if state.stopping:
-                self._end(batcher, {each: endings.stopped(each.claim) for each in batcher.take_all()})
+                self._end(batcher, {each: endings.stopped(each.claim) for each in batcher.take_begun()})
         return self.late_at() < math.inf
+
+    def recall_suspects(self) -> None:
+        """At the end of a run, end the delay of the tasks that were set aside. The next worker does not know them."""
+        state = self._state
+        if queues := [slots.queues[0] for slots in state.batchers if slots.recall_suspects()]:
+            with suppress(RecoveryError):
+                state.queue.runtime.exchange(Exchange(state.owner, resumed=queues))
 
     def late_at(self) -> float:
         """Return when `release_waiting` will next have something to release, or infinity."""

@@ -203,8 +203,9 @@ class Planner:
         slots_of = self._state.slots_of
         claimed = Counter(claim.queue for claim in answer.claims)
         limited = set(answer.limited)
-        asked = {slots_of[demand.queues[0]] for demand in exchange.demands}
-        self._found_empty.update(slots for slots in asked if not slots.notice_claim(claimed))
+        asked = {demand.queues[0] for demand in exchange.demands}
+        groups = {slots_of[queue] for queue in asked}
+        self._found_empty.update(slots for slots in groups if not slots.notice_claim(claimed, asked))
         for demand in exchange.demands:
             if sum(claimed[queue] for queue in demand.queues) == demand.limit or not limited.isdisjoint(demand.queues):
                 self._found_empty.discard(slots_of[demand.queues[0]])
