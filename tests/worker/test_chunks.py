@@ -267,12 +267,15 @@ def test_4_45_a_job_that_does_not_advance_causes_a_warning(queue, caplog, change
 
 
 @pytest.mark.slow
-def test_4_45_healthy_jobs_raise_no_alarm_and_have_the_run_time_of_a_chunk(queue, clock):
+def test_4_45_healthy_jobs_raise_no_alarm_and_have_the_run_time_of_a_chunk(open_queue, clock):
+    queue = open_queue(principal="shop", lease_seconds=60)
     app = App()
     concerns = []
 
-    @app.task
-    def sync(tenant: int, page: int = 0):
+    @app.task(claim=True, backoff=0)
+    def sync(claim, tenant: int, page: int = 0):
+        if claim.fence == 1:
+            raise ConnectionError
         if tenant == 15:
             concerns.extend(queue.overview().attention)
         if page < 3:

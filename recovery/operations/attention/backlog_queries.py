@@ -226,14 +226,17 @@ class BacklogSql(Sql):
         ).scalar_subquery()
         # The journal does not record when a workflow woke up. Assume that it waited no longer than tasks do now.
         woken_at = run.c.claimed_at - wait_seconds_max
-        since = sa.case((previous_end < woken_at, woken_at), else_=sa.func.coalesce(previous_end, tasks.c.received_at))
+        is_wait = run.c.kind.in_((EntryKind.SUSPENDED.value, EntryKind.SLEPT.value))
+        is_chunk = run.c.kind == EntryKind.CHUNK.value
+        since = sa.case(
+            (is_wait & (previous_end < woken_at), woken_at), else_=sa.func.coalesce(previous_end, tasks.c.received_at)
+        )
         is_counted = sa.and_(
             is_member,
             tasks.c.available_at > tasks.c.received_at,
             run.c.claimed_at > self.now - history.steps * STEP_SECONDS,
-            # A job in chunks has been in the queue all along, unless it leaves gaps.
-            run.c.kind.is_distinct_from(EntryKind.CHUNK.value) | (tasks.c.available_at <= run.c.ended_at),
-            previous_end.is_(None) | run.c.kind.in_((EntryKind.SUSPENDED.value, EntryKind.SLEPT.value)),
+            # A job in chunks has been in the queue since its previous entry, unless it leaves gaps.
+            sa.case((is_chunk, tasks.c.available_at <= run.c.ended_at), else_=previous_end.is_(None) | is_wait),
         )
         runs = sample.source.join(run, is_same(run.c.number, tasks.c.number) & (run.c.subject == TASK))
         self._add(history, replace(sample, source=runs), since, run.c.claimed_at, is_counted)
