@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, fields, is_dataclass
@@ -38,6 +38,7 @@ try:
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
     from pydantic_ai.exceptions import ToolRetryError
+    from pydantic_core import to_jsonable_python
 except ImportError as error:
     raise ImportError("Durable needs pydantic-ai 2.85 or later: pip install -U pydantic-ai-slim") from error
 
@@ -236,16 +237,19 @@ class _AgentRun:
             output = await validate()
         except REJECTIONS as error:
             rejection = error
-        verdict = _verdict_of(output, rejection)
+        kinds = (output_context.output_type, type(output), Any)
         if _stored_steps().number_of(name) is not None:
             _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
             first = json.loads(await steps.once(_mark, name))
-            is_fresh_result = output_context.has_function and "output" in first and rejection is None
-            if first != verdict and not is_fresh_result:
+            if rejection or "retry" in first:
+                is_same = rejection is not None and first == _verdict_of(output, kinds, rejection)
+            else:
+                is_same = output_context.has_function or _loaded(first, kinds) in ([], [output])
+            if not is_same:
                 warn_once(VERDICT_KEPT.format(name=self.agent_name))
-                return _restored(first, output, output_context.output_type)
+                return _restored(first, kinds)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
-            await steps._record(partial(_mark, name), _as_text(verdict))
+            await steps._record(partial(_mark, name), _as_text(_verdict_of(output, kinds, rejection)))
         elif rejection:
             self.notice_rejection()
         if rejection:
@@ -452,30 +456,35 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
             raise
 
 
-def _verdict_of(output: object, rejection: BaseException | None = None) -> dict[str, Any]:
-    """Describe as JSON what the validators have raised or returned."""
+def _verdict_of(output: object, kinds: Sequence[object], rejection: BaseException | None) -> dict[str, Any]:
+    """Describe as JSON what the validators have raised or returned. Omit an output that JSON would change."""
     if rejection is not None:
         cause = rejection.__cause__ if isinstance(rejection, ToolRetryError) else rejection
         return {"retry": cause.message if isinstance(cause, ModelRetry) else None}
-    if not isinstance(output, Iterator):  # Encoding would consume it.
-        with suppress(TypeError, ValueError):
-            value = durable_exec.JSON_CODEC.dump(Any, output)
-            is_plain = type(value) is type(output) and value == output
-            return {"output": value, "type": None if is_plain else type(output).__name__}
-    return {"output": None, "type": type(output).__name__}
+    with suppress(Exception):  # Copying, encoding and comparing run the code of the user's type.
+        value = to_jsonable_python(deepcopy(output), by_alias=True, round_trip=True)  # This empties iterators.
+        verdict = {"output": value, "type": type(output).__name__}
+        if _loaded(verdict, kinds) == [output]:
+            return verdict
+    return {}
 
 
-def _restored(verdict: dict[str, Any], output: object, output_type: object) -> Any:
-    """Raise or return what a stored verdict describes. `output` is what this replay has instead."""
+def _loaded(verdict: dict[str, Any], kinds: Sequence[object]) -> list[object]:
+    """Return a verdict's output in a list, which is empty if none of these types can restore it."""
+    for kind in kinds if "output" in verdict else ():
+        with suppress(Exception):  # Loading runs the validators of the user's type.
+            output = durable_exec.JSON_CODEC.load(kind, deepcopy(verdict["output"]))
+            if type(output).__name__ == verdict["type"]:
+                return [output]
+    return []
+
+
+def _restored(verdict: dict[str, Any], kinds: Sequence[object]) -> Any:
+    """Raise or return what a stored verdict describes."""
     if verdict.get("retry") is not None:
         raise ModelRetry(verdict["retry"])
-    if _verdict_of(output) == verdict:
-        return output
-    for kind in (Any, output_type, type(output)) if "output" in verdict else ():
-        with suppress(Exception):  # Loading runs the validators of the user's type.
-            if _verdict_of(restored := durable_exec.JSON_CODEC.load(kind, verdict["output"])) == verdict:
-                return restored
-    return _fail(OTHER_VERDICT, VERDICT_REMEDY)
+    outputs = _loaded(verdict, kinds)
+    return outputs[0] if outputs else _fail(OTHER_VERDICT, VERDICT_REMEDY)
 
 
 def _snapshot_of(deps: object) -> object:

@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Annotated
@@ -662,3 +663,31 @@ def test_11_36_the_recipe_for_the_openai_sdk_never_pays_twice(shop, monkeypatch,
         "Done.",
         (),
     )
+
+
+@only_sqlite
+@pytest.mark.parametrize("form", ["set", "alias", "secret", "excluded", "iterable"])
+def test_11_35_a_stored_verdict_does_not_damage_the_output(shop, ai, form):
+    import pydantic
+
+    kind = {"set": set[str], "secret": pydantic.Secret[list[str]], "iterable": Iterable[str]}.get(form, list[str])
+    seen = []
+
+    class Ticket(pydantic.BaseModel):
+        tags: kind = pydantic.Field([], alias="Tags" if form == "alias" else None, exclude=form == "excluded")
+        number: int = pydantic.Field(default_factory=lambda: len(seen))
+
+        @pydantic.computed_field
+        def age(self) -> int:
+            return len(seen)
+
+    agent = answering(ai, lambda _: '{"tags": ["a"], "Tags": ["a"]}', output_type=ai.library.PromptedOutput(Ticket))
+    agent.output_validator(lambda ticket: ticket)
+
+    async def handler(_, task):
+        ticket = (await agent.run("Go.")).output
+        seen.extend(ticket.tags.get_secret_value() if form == "secret" else ticket.tags)
+        await task.sleep(1)
+        return ticket.number
+
+    assert (finished(shop, handler).result, seen) == (0 if form in ("set", "alias") else 1, ["a", "a"])
