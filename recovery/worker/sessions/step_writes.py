@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
+from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 
 from recovery.storage.backends.base import is_autocommit
 from recovery.storage.callers.async_sessions import is_in_greenlet, proxy_of
@@ -29,6 +30,7 @@ CHANGES_ROWS: Final = re.compile(
     r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:WITH\b.*[()]\s*)?(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s",
     re.IGNORECASE | re.DOTALL,
 )
+COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
@@ -123,6 +125,14 @@ class StepWrites:
             self._locked_files.pop(session, None)
             self._forget(self._within(session.get_transaction()) - self._undone)
 
+    def on_connection_commit(self, session: Session) -> None:
+        """Record a commit that bypasses the session, and so saves only what was flushed."""
+        transaction = session.get_transaction()
+        if transaction is not None and transaction.is_active:  # It is not during the session's own commit.
+            self._recent -= self._within(transaction)
+            if not _unflushed(session):
+                self.after_commit(session)
+
     def after_soft_rollback(self, session: Session, transaction: SessionTransaction) -> None:
         """Forget the changes that their own step has rolled back, or that the handler does not want."""
         changes = self._within(transaction)
@@ -172,13 +182,32 @@ def _tell(event: str, session: Session | None, *arguments: object) -> None:
 def _watch_connection(session: Session, _transaction: object, connection: sa.Connection) -> None:
     if connection not in _sessions:
         sa.event.listen(connection, "after_cursor_execute", _after_statement)
+        sa.event.listen(connection, "commit", _on_commit)
     _sessions[connection] = ref(session)
 
 
-def _after_statement(connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:
-    # With RETURNING, SQLite counts the rows only when they are fetched.
-    if CHANGES_ROWS.match(statement) and (cursor.rowcount or cursor.description):
+def _on_commit(connection: sa.Connection) -> None:
+    _tell("on_connection_commit", _sessions[connection]())
+
+
+def _after_statement(
+    connection: sa.Connection, cursor: Any, statement: str, _values: object, context: Any, *_: object
+) -> None:
+    if COMMITS.match(statement):
+        _on_commit(connection)
+    elif CHANGES_ROWS.match(statement) and _has_matched_rows(cursor, context):
         _tell("after_write", _sessions[connection](), connection)
+
+
+def _has_matched_rows(cursor: Any, context: Any) -> bool:
+    if not (cursor.description and context and context.dialect.name == "sqlite"):
+        return bool(cursor.rowcount)
+    if context.executemany:
+        return True
+    # With RETURNING, SQLite counts the rows only when they are fetched. So fetch them, and keep them for the caller.
+    rows = cursor.fetchall()
+    context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, initial_buffer=rows)
+    return bool(rows)
 
 
 def _open_transactions(session: Session) -> Iterator[SessionTransaction]:

@@ -236,3 +236,29 @@ def test_11_37_with_a_token(queue, remote, books):  # noqa: F811
     task_id = queue.send("code", {}).task_id
     run_claimable(remote, handler, queues=["code"])
     assert is_lost(queue.task(task_id))
+
+
+@pytest.mark.parametrize("end", ["no match", "match", "connection", "text", "unflushed"])
+def test_11_37_returning_and_commits_that_bypass_the_session(queue, engine, books, end):
+    database = books if engine.name == "sqlite" else engine
+    Credit.metadata.create_all(database)
+
+    def change(session):
+        grant(session)
+        session.commit()
+        ids = [] if end == "no match" else [1]
+        update = sa.update(Credit).where(Credit.id.in_(ids)).values(cents=7)
+        assert session.scalars(update.returning(Credit.id)).all() == ids
+        if end == "unflushed":
+            grant(session)
+        if end == "text":
+            session.execute(sa.text("commit"))
+        elif "match" not in end:
+            session.connection().commit()
+
+    def handler(_, task):
+        with orm.Session(database) as session:
+            task.once(change, session)
+        task.sleep(1)
+
+    assert is_lost(finished(queue, handler)) == (end in ("match", "unflushed"))
