@@ -42,6 +42,9 @@ def may_have_been_sent(error: BaseException) -> bool:
     for each in errors:
         layers = _layers_of(each)
         if any(map(_is_before_sending, layers)):
+            # A library that retries by itself raises only its last error.
+            if any(map(_has_passed_other_library, layers)) and any("Timeout" in type(one).__name__ for one in layers):
+                return True
             # The client's inner errors describe the same failure. One that the handler caught is an earlier request's.
             earlier = list(filter(_was_caught_by_user, chain_of(each, "__cause__", "__context__")))
         elif any(map(_is_unanswered, layers)):
@@ -85,3 +88,10 @@ def _was_caught_by_user(error: BaseException) -> bool:
     if error.__traceback__ is None:
         return False
     return error.__traceback__.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in CLIENT_PACKAGES
+
+
+def _has_passed_other_library(error: BaseException) -> bool:
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    installed = (frame for frame in frames if not handlers.is_users_file(frame.f_code.co_filename))
+    packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in installed}
+    return bool(packages - CLIENT_PACKAGES - {"recovery", "__main__"})

@@ -133,3 +133,15 @@ def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_un
             raise second from (error if link == "from" else None)
 
     assert is_unknown_after(shop, pay) == is_unknown
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="Other systems treat a full backlog differently.")
+@only_sqlite
+@pytest.mark.parametrize("fault", ["refused", "connect timeout"])
+def test_11_36_a_timeout_in_an_sdk_stays_unknown(shop, monkeypatch, fault):  # noqa: F811
+    openai = pytest.importorskip("openai")
+    monkeypatch.setenv("no_proxy", "*")
+    seconds = 30 if fault == "refused" else 0.1
+    with server_with(fault) as url, openai.OpenAI(base_url=url, api_key="x", timeout=seconds, max_retries=0) as client:
+        assert is_unknown_after(shop, partial(client.post, "/", cast_to=object)) == (fault != "refused")
