@@ -262,3 +262,20 @@ def test_11_37_returning_and_commits_that_bypass_the_session(queue, engine, book
         task.sleep(1)
 
     assert is_lost(finished(queue, handler)) == (end in ("match", "unflushed"))
+
+
+@pytest.mark.parametrize("depth", [0, 1, 2])
+def test_11_37_nothing_advises_a_plain_retry(queue, books, depth):
+    def handler(payload, task):
+        if (level := payload.get("level", 0)) < depth:
+            task.call("default", {"level": level + 1})
+        with orm.Session(books) as session:
+            task.once(grant, session)
+        task.sleep(1)
+
+    task_id = finished(queue, handler).task_id
+    assert str(queue.retry_warnings([task_id])).count("not committed") == 1
+    assert "not committed" not in str(queue.retry_warnings([task_id], from_start=True))
+    assert [group.retry_command for group in queue.overview().attention[-1].groups] == [None]
+    assert queue.explain(task_id).next.endswith(f"{task_id[:12]} --from-start")
+    assert "\\n" not in str(queue.explain(task_id))
