@@ -262,6 +262,7 @@ class StepUse:
     is_storing = False
     has_stored = False
     """Whether a `task.once` function has succeeded in this attempt."""
+    _on_writes: Callable[[], None] | None = None
 
     def begin(self, replay: TakenSteps) -> None:
         """Record that the attempt takes its steps with this `Replay`."""
@@ -274,6 +275,15 @@ class StepUse:
     def lost_writes(self) -> Failed | None:
         """Return the error for an attempt without a result, if one of its steps has left uncommitted changes."""
         return None if self.replay is None else self.replay.lost_writes()
+
+    def watch_writes(self, on_writes: Callable[[], None]) -> None:
+        """Call `on_writes` each time the result of `lost_writes` may have changed."""
+        self._on_writes = on_writes
+
+    def report_writes(self) -> None:
+        """Record that a step has left uncommitted changes, or that such changes were committed or given up."""
+        if self._on_writes is not None:
+            self._on_writes()
 
     def begin_thread(self) -> None:
         """Record that a step's function is about to run in a thread."""

@@ -46,7 +46,8 @@ class _Change:
 class StepWrites:
     """The uncommitted changes of one attempt's steps. The thread that uses a session writes here, without a lock."""
 
-    def __init__(self, is_unwinding: Callable[[], bool]) -> None:
+    def __init__(self, is_unwinding: Callable[[], bool], on_settled: Callable[[], None]) -> None:
+        self._on_settled = on_settled
         self._is_unwinding = is_unwinding
         self._outer_error_id = id(sys.exception())
         """Identifies an exception that was being handled before the handler began."""
@@ -163,6 +164,8 @@ class StepWrites:
     def _forget(self, changes: set[_Change]) -> None:
         self._left -= changes
         self._recent -= changes
+        if changes:
+            self._on_settled()
 
 
 def listen_to(session: Session) -> None:

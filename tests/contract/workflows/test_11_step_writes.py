@@ -13,6 +13,7 @@ from recovery.handlers import Stopped
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.commands import line
 from tests.plugins.databases import only_sqlite
 from tests.plugins.steps import app_of
 from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
@@ -279,3 +280,25 @@ def test_11_37_nothing_advises_a_plain_retry(queue, books, depth):
     assert [group.retry_command for group in queue.overview().attention[-1].groups] == [None]
     assert queue.explain(task_id).next.endswith(f"{task_id[:12]} --from-start")
     assert "\\n" not in str(queue.explain(task_id))
+
+
+DIES = """
+import os, sqlalchemy as sa, sqlalchemy.orm
+
+def handler(payload, task):
+    with sa.orm.Session(sa.create_engine(payload["url"])) as session:
+        task.once(lambda: session.execute(sa.text("delete from credits")).rowcount)
+        if session.in_transaction():
+            getattr(session, payload["end"])()
+            os._exit(9)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["flush", "commit"])
+def test_11_37_the_pool_knows_the_step_of_a_dead_process(queue, books, command, end):
+    (command.folder / "dies.py").write_text(DIES)
+    (task_id,) = command.send(line("a", payload={"url": str(books.url), "end": end}))
+    ran = command.run("work", "--handler", "dies:handler", "--as", "firm", "--drain")
+    assert ran.code == (end == "flush"), ran.err
+    assert is_lost(queue.task(task_id)) == bool(queue.retry_warnings([task_id])) == (end == "flush")
