@@ -233,8 +233,14 @@ class _AgentRun:
         name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
         steps = handlers.current_steps().named(name)
         rejection = None
+        is_untouched = False
+        given = None
+        with suppress(Exception):  # Copying and comparing run the code of the user's type.
+            given = deepcopy(output)
         try:
             output = await validate()
+            with suppress(Exception):
+                is_untouched = not output_context.has_function and bool(output == given)
         except REJECTIONS as error:
             rejection = error
         kinds = (output_context.output_type, type(output), Any)
@@ -246,10 +252,12 @@ class _AgentRun:
             else:
                 is_same = output_context.has_function or _loaded(first, kinds) in ([], [output])
             if not is_same:
-                warn_once(VERDICT_KEPT.format(name=self.agent_name))
+                if not (is_untouched and first.get("is_untouched")):  # Otherwise only a field's default differs.
+                    warn_once(VERDICT_KEPT.format(name=self.agent_name))
                 return _restored(first, kinds)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
-            await steps._record(partial(_mark, name), _as_text(_verdict_of(output, kinds, rejection)))
+            verdict = _verdict_of(output, kinds, rejection) | ({"is_untouched": True} if is_untouched else {})
+            await steps._record(partial(_mark, name), _as_text(verdict))
         elif rejection:
             self.notice_rejection()
         if rejection:

@@ -691,3 +691,30 @@ def test_11_35_a_stored_verdict_does_not_damage_the_output(shop, ai, form):
         return ticket.number
 
     assert (finished(shop, handler).result, seen) == (0 if form in ("set", "alias") else 1, ["a", "a"])
+
+
+@only_sqlite
+@pytest.mark.parametrize("change", ["added", "removed", "renamed", "default", "private"])
+def test_11_35_a_changed_output_model_is_not_blamed_on_its_validator(shop, ai, caplog, change):
+    import pydantic
+
+    seen = []
+
+    class Ticket(pydantic.BaseModel):
+        number: int = pydantic.Field(default_factory=lambda: len(seen))
+        _row: int = 0
+
+    def validate(ticket):
+        ticket._row = int(change == "private")
+        return ticket
+
+    async def handler(_, task):
+        fields = {"note": (str, "")} if change == ("added" if seen else "removed") else {}
+        kind = pydantic.create_model("B" if seen and change == "renamed" else "A", __base__=Ticket, **fields)
+        agent = answering(ai, lambda _: "{}", output_type=ai.library.PromptedOutput(kind))
+        agent.output_validator(validate)
+        seen.append((await agent.run("Go.")).output._row)
+        await task.sleep(1)
+
+    assert (finished(shop, handler).state, seen) == ("done", [int(change == "private")] * 2)
+    assert "A validator" not in caplog.text
