@@ -10,6 +10,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -34,6 +35,8 @@ COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
+_engines: Final[WeakSet[sa.Engine]] = WeakSet()
+_current: Final[ContextVar[Callable[[], StepWrites | None]]] = ContextVar("recovery.step_writes", default=lambda: None)
 
 
 @dataclass(frozen=True)
@@ -41,6 +44,7 @@ class _Change:
     step: int
     # The savepoints around the change, and then the session's transaction.
     transactions: tuple[ref[SessionTransaction], ...]
+    is_unflushed_attribute: bool
 
 
 class StepWrites:
@@ -60,6 +64,11 @@ class StepWrites:
         self._left: set[_Change] = set()
         self._undone: set[_Change] = set()
         """Those in `_left` that an error has rolled back, so that no commit can save them."""
+        self._refused: set[_Change] = set()
+        """Those in `_undone` whose error came from the handler's own commit."""
+        self._writing: WeakSet[sa.RootTransaction] = WeakSet()
+        """The transactions in which the current step has changed rows, with or without a session."""
+        self._committing_steps: set[int] = set()
         self._locked_files: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 
     def watch(self, session: Session) -> None:
@@ -71,6 +80,8 @@ class StepWrites:
     def begin_step(self, number: int) -> None:
         """Record that a step's function is about to run."""
         self._step = number
+        self._writing.clear()
+        _current.set(ref(self))
         for session in list(self._earlier):
             self._earlier[session] = _unflushed(session)
 
@@ -90,6 +101,23 @@ class StepWrites:
         """Return the steps whose changes are neither committed nor rolled back on purpose."""
         return {change.step for change in list(self._left)}
 
+    def lost_steps(self, *, is_waiting: bool) -> set[int]:
+        """Like `uncommitted_steps`, without changes that the step may have saved, or that the handler has given up."""
+        changes = self._left - (self._refused if is_waiting else set())
+        return {
+            each.step for each in changes if not (each.is_unflushed_attribute and each.step in self._committing_steps)
+        }
+
+    def after_engine_write(self, connection: sa.Connection) -> None:
+        """Record a write on any connection of a session's engine."""
+        if (transaction := connection.get_transaction()) is not None:
+            self._writing.add(transaction)
+
+    def on_engine_commit(self, connection: sa.Connection) -> None:
+        """Record whether the current step commits a write of its own."""
+        if self._step is not None and connection.get_transaction() in self._writing:
+            self._committing_steps.add(self._step)
+
     def step_locking(self, file: str) -> int | None:
         """Return a step whose changes are in a transaction that has the write lock of this SQLite file."""
         for session, locked in list(self._locked_files.items()):
@@ -100,7 +128,7 @@ class StepWrites:
 
     def before_flush(self, session: Session, *_: object) -> None:
         """Tell the step's own changes from earlier ones, which a query in the step flushes too."""
-        self._note_unflushed(session)
+        self._note_unflushed(session, is_flushing=True)
         if self._earlier.get(session):
             self._flushing_earlier.add(session)
 
@@ -140,6 +168,8 @@ class StepWrites:
         self._recent -= changes
         if changes and (self._is_unwinding() or _has_error_in_flight(session, self._outer_error_id)):
             self._undone |= changes & self._left
+            if not self._is_unwinding() and _is_from_commit(_error_in_flight(session)):
+                self._refused |= changes & self._left
         else:
             self._forget(changes)
 
@@ -150,13 +180,14 @@ class StepWrites:
             self._locked_files.pop(session, None)
             self._recent -= self._within(transaction)
 
-    def _note_unflushed(self, session: Session) -> None:
-        if self._step is not None and _unflushed(session).keys() - self._earlier.get(session, {}).keys():
-            self._note_change(session)
+    def _note_unflushed(self, session: Session, *, is_flushing: bool = False) -> None:
+        if self._step is not None and (keys := _unflushed(session).keys() - self._earlier.get(session, {}).keys()):
+            has_rows = any(key[0] in ("new", "deleted") for key in keys)
+            self._note_change(session, is_unflushed_attribute=not (has_rows or is_flushing))
 
-    def _note_change(self, session: Session) -> None:
+    def _note_change(self, session: Session, *, is_unflushed_attribute: bool = False) -> None:
         if self._step is not None and session.in_transaction():
-            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session)))))
+            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session))), is_unflushed_attribute))
 
     def _within(self, transaction: SessionTransaction | None) -> set[_Change]:
         return {each for each in self._left | self._recent if transaction and ref(transaction) in each.transactions}
@@ -187,6 +218,20 @@ def _watch_connection(session: Session, _transaction: object, connection: sa.Con
         sa.event.listen(connection, "after_cursor_execute", _after_statement)
         sa.event.listen(connection, "commit", _on_commit)
     _sessions[connection] = ref(session)
+    if connection.engine not in _engines:
+        _engines.add(connection.engine)
+        sa.event.listen(connection.engine, "after_cursor_execute", _after_engine_statement)
+        sa.event.listen(connection.engine, "commit", partial(_tell_attempt, "on_engine_commit"))
+
+
+def _tell_attempt(event: str, connection: sa.Connection) -> None:
+    if (writes := _current.get()()) is not None:
+        getattr(writes, event)(connection)
+
+
+def _after_engine_statement(connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
+    if _current.get()() is not None and CHANGES_ROWS.match(statement):
+        _tell_attempt("after_engine_write", connection)
 
 
 def _on_commit(connection: sa.Connection) -> None:
@@ -234,15 +279,22 @@ def _unflushed(session: Session) -> Unflushed:
     return changes
 
 
-def _has_error_in_flight(session: Session, outer_error_id: int) -> bool:
-    """Return whether the rollback that is in progress was called while an exception was handled."""
+def _is_from_commit(error: BaseException | None) -> bool:
+    frames = traceback.walk_tb(error.__traceback__ if error else None)
+    return any(frame.f_code.co_qualname == "SessionTransaction.commit" for frame, _ in frames)
 
+
+def _error_in_flight(session: Session) -> BaseException | None:
     async def callers_error() -> BaseException | None:
         return sys.exception()
 
     # An AsyncSession works in a greenlet, which does not see its caller's exception.
-    error = sys.exception() or (sa.util.await_only(callers_error()) if proxy_of(session) and is_in_greenlet() else None)
-    if error is not None and id(error) != outer_error_id:
+    return sys.exception() or (sa.util.await_only(callers_error()) if proxy_of(session) and is_in_greenlet() else None)
+
+
+def _has_error_in_flight(session: Session, outer_error_id: int) -> bool:
+    """Return whether the rollback that is in progress was called while an exception was handled."""
+    if (error := _error_in_flight(session)) is not None and id(error) != outer_error_id:
         return True
     # `async_sessionmaker.begin()` even exits in another asyncio task. Such a block rolls back only after an error.
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))

@@ -302,3 +302,41 @@ def test_11_37_the_pool_knows_the_step_of_a_dead_process(queue, books, command, 
     ran = command.run("work", "--handler", "dies:handler", "--as", "firm", "--drain")
     assert ran.code == (end == "flush"), ran.err
     assert is_lost(queue.task(task_id)) == bool(queue.retry_warnings([task_id])) == (end == "flush")
+
+
+@only_sqlite
+@pytest.mark.parametrize("way", ["session", "connection", "read", "rollback", "flush"])
+def test_11_37_attributes_that_the_step_has_saved_itself_only_warn(queue, books, caplog, way):
+    def save(session):
+        credit = session.get(Credit, 1)
+        with orm.Session(books) if way == "session" else books.connect() as other:
+            other.execute(sa.select(Credit) if way == "read" else sa.update(Credit).values(cents=7))
+            other.rollback() if way == "rollback" else other.commit()
+        credit.cents = 7
+        if way == "flush":
+            session.flush()
+
+    def handler(_, task):
+        with orm.Session(books) as session:
+            task.once(save, session)
+        task.sleep(1)
+
+    assert is_lost(finished(queue, handler)) == (way not in ("session", "connection"))
+    assert "left uncommitted changes" in caplog.text
+
+
+@only_sqlite
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_11_37_the_handler_may_go_on_after_its_commit_was_refused(queue, books, goes_on):
+    def handler(_, task):
+        with orm.Session(books) as session:
+            task.once(lambda: session.add(Credit(id=1)))
+            try:
+                session.commit()
+            except sa.exc.IntegrityError:
+                session.rollback()
+                if not goes_on:
+                    raise
+        task.sleep(1)
+
+    assert is_lost(finished(queue, handler)) != goes_on
