@@ -269,6 +269,12 @@ class _AgentRun:
         if self.doubted_turn == self.turn and self._ended_here():
             _fail(OTHER_VERDICT, VERDICT_REMEDY)
 
+    def is_out_of_attempts(self) -> bool:
+        """Whether a new rejection is the last allowed. A manual retry keeps the markers, and gets as many again."""
+        count = 1 + sum(name.startswith(f"{self.name}: ") for name in self.rejections)
+        claim = handlers.current_claim()
+        return claim is not None and claim.max_attempts > 0 and count % claim.max_attempts == 0
+
     def _ended_here(self) -> bool:
         """Whether an earlier run took further steps after this turn, without asking the model again."""
         if self.turn != self.last_turn or self.model_step() + REJECTED in self.rejections:
@@ -411,6 +417,7 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
             run.check_rejection()
             # Otherwise every attempt would replay the same unusable response.
             await steps.named(name := run.model_step() + REJECTED).once(_mark, name)
+            steps._run.replay.is_last_attempt = name not in run.rejections and run.is_out_of_attempts()
             raise rejection
         finally:
             _agent_runs().remove(run)

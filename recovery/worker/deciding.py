@@ -66,6 +66,10 @@ class Decider:
         self, attempt: Attempt, result: Any, raised: BaseException | None
     ) -> tuple[Ending, BaseException | None]:
         ending, error = self._ending_of(attempt, result, raised)
+        replay = attempt.steps.replay
+        if replay is not None and replay.is_last_attempt and ending.kind is Kind.FAILED and ending.update is not None:
+            ending.kind = Kind.PERMANENT
+            ending.update.retryable = False
         loss = attempt.steps.lost_writes()
         if (failure := endings.after_lost_writes(ending, loss)) is not ending:
             error = error if ending.kind is Kind.PERMANENT else loss

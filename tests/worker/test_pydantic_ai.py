@@ -718,3 +718,28 @@ def test_11_35_a_changed_output_model_is_not_blamed_on_its_validator(shop, ai, c
 
     assert (finished(shop, handler).state, seen) == ("done", [int(change == "private")] * 2)
     assert "A validator" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_11_35_output_that_is_always_rejected_uses_up_the_attempts(shop, ai, is_caught):
+    agent = answering(ai, lambda _: "7" if len(ai.events) > 9 else "seven")
+
+    @agent.output_validator
+    def validate(text):
+        if not text.isdigit():
+            raise ai.library.ModelRetry("Give a number.")
+        return text
+
+    async def handler(_, task):
+        try:
+            await agent.run("Go.")
+        except ai.library.UnexpectedModelBehavior:
+            if not (is_caught and len(ai.events) == 7):
+                raise
+            await task.sleep(1)
+
+    task = finished(shop, handler, max_attempts=3)
+    assert (task.state, len(ai.events)) == ("failed", 4)
+    task = run_request(shop, app_of(handler), shop.retry(task.task_id).task_id)
+    assert (task.state, len(ai.events)) == ("done" if is_caught else "failed", 7)

@@ -240,6 +240,7 @@ class TakenSteps(Protocol):
     waits_for: NewStep | None
     error: BaseException | None
     writes: StepWrites
+    is_last_attempt: bool
 
     def lost_writes(self) -> Failed | None: ...
 
