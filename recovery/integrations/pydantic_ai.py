@@ -74,7 +74,8 @@ OTHER_FILE: Final = (
 )
 VERDICT_KEPT: Final = (
     "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
-    "effects may differ. Read and change its data with current_steps().once."
+    "effects may differ. Read and change its data with current_steps().once. A repaired validator applies to stored "
+    "output only after `recovery retry --from-start`, which repeats all steps."
 )
 OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
 VERDICT_REMEDY: Final = (

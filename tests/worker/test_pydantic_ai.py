@@ -743,3 +743,17 @@ def test_11_35_output_that_is_always_rejected_uses_up_the_attempts(shop, ai, is_
     assert (task.state, len(ai.events)) == ("failed", 4)
     task = run_request(shop, app_of(handler), shop.retry(task.task_id).task_id)
     assert (task.state, len(ai.events)) == ("done" if is_caught else "failed", 7)
+
+
+@only_sqlite
+def test_11_35_the_warning_says_how_to_apply_a_repaired_validator(shop, ai, caplog):
+    seen = []
+    agent = answering(ai, lambda _: "#12")
+    agent.output_validator(lambda text: text.lstrip("#") if seen else text)
+
+    async def handler(_, task):
+        seen.append((await agent.run("Go.")).output)
+        await task.sleep(1)
+
+    finished(shop, handler)
+    assert (seen, "retry --from-start" in caplog.text) == (["#12", "#12"], True)
