@@ -291,12 +291,17 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def without_unknown(queue: Queue, names: Mapping[str, str]) -> dict[str, str]:
-    """Name the requests that have a call with an unknown outcome, and return the others."""
+    """Name the requests that have a call with an unknown outcome, and return the others. Exit if none is left."""
     others = dict(names)
     for task_id in with_unknown_outcome(queue, list(names)):
         command = suggested("show", task_id[:ID_CHARACTERS])
         text = f"Skipped {others.pop(task_id)}, because one of its calls may have taken effect. See: {command}"
         print(wrapped(text), file=sys.stderr)
+    if len(others) < len(names):
+        advice = "To retry a skipped task, check its call, then retry it without --skip-unknown."
+        print(advice, file=sys.stderr)
+        if not others:
+            raise typer.Exit
     return others
 
 

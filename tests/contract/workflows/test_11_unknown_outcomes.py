@@ -145,6 +145,8 @@ def test_11_36_the_advised_retry_skips_only_the_request_with_an_unknown_call(sho
     ran = command.run(*shlex.split(group.retry_command)[1:])
     assert (ran.code, ran.err.count("Skipped"), f"recovery show {request[:12]}" in ran.err) == (0, 1, True)
     assert [task.retry_of for task in shop.tasks(state="open") if task.caller is None] == [declined]
+    ran = command.run(*shlex.split(group.retry_command)[1:])
+    assert (ran.code, "0 tasks" in ran.err, "without --skip-unknown" in ran.err) == (0, False, True)
 
 
 @pytest.mark.slow
