@@ -31,6 +31,9 @@ class Provider:
     """The items that never succeed. The run ends when all other tasks have ended."""
     arrival_seconds: float = 0
     """The time between two good tasks."""
+    at_once: int = 0
+    """How many tasks are there from the start, besides leading bad ones. The others have `later_priority`."""
+    later_priority: int = 0
     bad_priority: int = 0
     bad_tenant: int = 0
 
@@ -67,6 +70,7 @@ PROVIDERS = {
     "1,000 bad": with_bad_items(range(1_000)),
     "bad tenant": with_bad_items(range(300), tasks=340, bad_tenant=1, arrival_seconds=5),
     "bad urgent": with_bad_items(range(300), tasks=340, bad_priority=1, arrival_seconds=5),
+    "bad import": with_bad_items(range(0, 100, 10), tasks=500, at_once=100, arrival_seconds=0.3, later_priority=1),
     "bad around": with_bad_items({*range(30), *range(70, 100)}, tasks=100),
 }
 
@@ -78,6 +82,7 @@ class Run:
     """The size of each request."""
     answered: list = field(default_factory=list)
     """The time and the size of each successful request."""
+    ended_at: dict = field(default_factory=dict)
     failed: int = 0
     """The good tasks that have failed for good."""
     timed_out: int = 0
@@ -107,14 +112,16 @@ def simulate(provider, *, postpones):
 
     def message(item):
         is_bad = item in provider.bad
-        delay = max(0, item - first_good) * provider.arrival_seconds
-        options = {"message_id": str(item), "delay": delay, "priority": is_bad * provider.bad_priority}
+        delay = max(0, item - max(first_good, provider.at_once)) * provider.arrival_seconds
+        priority = provider.later_priority if delay else is_bad * provider.bad_priority
+        options = {"message_id": str(item), "delay": delay, "priority": priority}
         return embed.using(**options).message([item], is_bad * provider.bad_tenant)
 
     def report(outcome):
         item = int(outcome.message_id)
         if outcome.state in ("done", "failed") and item in run.unfinished:
             run.unfinished.remove(item)
+            run.ended_at[item] = run.seconds
             run.failed += outcome.state == "failed"
         if not run.unfinished or run.seconds > 7_200:
             worker.stop()

@@ -56,3 +56,8 @@ def test_4_46_bad_records_are_no_outage_while_other_tasks_succeed(name, last_arr
     run = simulate(PROVIDERS[name], postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
     assert run.seconds < last_arrival + 120
+
+
+def test_4_46_bad_records_are_no_rate_limit_although_other_tasks_succeed_after_a_wait():
+    run = simulate(PROVIDERS["bad import"], postpones=False)
+    assert max(seconds for item, seconds in run.ended_at.items() if item < 100) < 30

@@ -109,11 +109,14 @@ class Throttling:
         self._failures_max = max(batch.bit_length(), min(3 * batch.bit_length(), batch // 2))
         self._does_waiting_help = False
         self._waits = 0
-        self._first_wait_at = self._last_wait_at = self._gave_up_at = -math.inf
+        self._waited_for: set[str] = set()
+        """The tasks of the call that caused the last wait. The success of other tasks proves nothing."""
+        self._last_wait_at = self._gave_up_at = -math.inf
 
     def notice_success(self, call: Attempt) -> None:
         """Record that a merged call has succeeded."""
-        if self._waits and call.began_at > self._first_wait_at:
+        if self._waited_for and not self._waited_for.isdisjoint(member.claim.task_id for member in call.members):
+            self._waited_for = set()
             self._does_waiting_help = True
             self._waits = 0
 
@@ -125,9 +128,10 @@ class Throttling:
         if self._waits == THROTTLE_WAITS_MAX:
             self._gave_up_at = -math.inf if self._does_waiting_help else now
             self._does_waiting_help = False
+            self._waited_for = set()
             self._waits = 0
             return 0.0
         self._last_wait_at = now
-        self._first_wait_at = self._first_wait_at if self._waits else now
+        self._waited_for = {member.claim.task_id for member in call.members}
         self._waits += 1
         return self._waits * FIRST_WAIT_SECONDS

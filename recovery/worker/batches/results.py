@@ -64,8 +64,8 @@ def _in_order(call: Attempt, result: Mapping[Any, Any]) -> list[Any]:
         missing = sum(item not in result for item in items)
     except TypeError:
         raise _wrong_result(call, "a dict, but its items are not hashable, so it needs a list") from None
-    # A defaultdict or a Counter fills its gaps, unless its keys are of the wrong kind altogether.
-    has_defaults = hasattr(result, "__missing__") and not (result and missing == len(items))
+    # A defaultdict or a Counter fills its gaps, unless it has other keys, which may be meant for those items.
+    has_defaults = hasattr(result, "__missing__") and result.keys() <= set(items)
     if missing and not has_defaults:
         raise _wrong_result(call, f"a dict that lacks {missing} of {len(items)} items; its keys must be the items")
     return [result[item] for item in items]
