@@ -1,4 +1,4 @@
-"""Simulates a function with `batch=100` against scripted providers, with a real worker and a manual clock.
+"""Simulates a function with `batch=` against scripted providers, with a real worker and a manual clock.
 
 `python -m tests.worker.providers [NAME]...` prints the figures. It also runs on release 0.8.0.
 """
@@ -27,6 +27,7 @@ class Provider:
     refuses: object = lambda items, run: False
     seconds: object = lambda items, run: 0.05
     tasks: int = 1_500
+    batch: int = 100
     bad: object = ()
     """The items that never succeed. The run ends when all other tasks have ended."""
     arrival_seconds: float = 0
@@ -71,6 +72,8 @@ PROVIDERS = {
     "bad tenant": with_bad_items(range(300), tasks=340, bad_tenant=1, arrival_seconds=5),
     "bad urgent": with_bad_items(range(300), tasks=340, bad_priority=1, arrival_seconds=5),
     "bad import": with_bad_items(range(0, 100, 10), tasks=500, at_once=100, arrival_seconds=0.3, later_priority=1),
+    "mostly bad": with_bad_items(set(range(100)) - {20, 50, 80}, tasks=100),
+    "batch of 10": with_bad_items(range(300), tasks=320, batch=10),
     "bad around": with_bad_items({*range(30), *range(70, 100)}, tasks=100),
 }
 
@@ -95,7 +98,7 @@ def simulate(provider, *, postpones):
     first_good = min(run.unfinished)
     app = App()
 
-    @app.task(batch=100, timeout_seconds=TIMEOUT_SECONDS, backoff=Backoff(15, 4, 3_600))
+    @app.task(batch=provider.batch, timeout_seconds=TIMEOUT_SECONDS, backoff=Backoff(15, 4, 3_600))
     def embed(items: list[int], tenant: int):
         run.sizes.append(len(items))
         run.seconds = clock.now - began_at

@@ -45,10 +45,11 @@ def test_4_46_calls_are_full_soon_after_an_outage_of_an_hour(postpones, requests
     assert min(at for at, size in run.answered if size == 100) < 3_600 + 300
 
 
-def test_4_46_good_tasks_get_past_a_run_of_bad_ones():
-    run = simulate(PROVIDERS["1,000 bad"], postpones=False)
+@pytest.mark.parametrize(("name", "earlier_seconds"), [("1,000 bad", 100), ("batch of 10", 29), ("mostly bad", 7)])
+def test_4_46_good_tasks_get_past_a_run_of_bad_ones(name, earlier_seconds):
+    run = simulate(PROVIDERS[name], postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
-    assert run.seconds < 100 + 300  # Release 0.8.0 takes 100 s.
+    assert run.seconds < earlier_seconds + 300
 
 
 @pytest.mark.parametrize(("name", "last_arrival"), [("bad tenant", 195), ("bad urgent", 195), ("bad around", 0)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
@@ -20,6 +20,9 @@ PROBE_SECONDS: Final = 5.0
 OUTAGES_MAX: Final = 2
 """A task that has been a suspect in this many outages, between which other tasks succeeded, is probably bad."""
 THROTTLE_WAITS_MAX: Final = 3
+SECONDS_PER_SUSPECT: Final = 0.25
+"""The longest wait for each new suspect, so that good tasks get past 1,000 bad ones within five minutes."""
+PATIENCE_SECONDS: Final = 240.0
 SUSPECTS_MAX: Final = 50_000
 
 
@@ -39,6 +42,9 @@ class Outages:
         self._probes: set[Attempt] = set()
         self._suspects: dict[str, set[int]] = {}
         """The outages of each suspect, by task id. The number of successes before an outage identifies it."""
+        self._few_suspects = 2 * batch
+        self._suspected_at = math.inf
+        """When the newest suspect became one."""
         self._are_suspects_aside = False
         self._chance = random.Random(0)
 
@@ -72,7 +78,11 @@ class Outages:
         self._needs_probe = False
         if not ending.may_be_outage:
             return 0.0
-        if any(len(earlier - {self._successes}) >= OUTAGES_MAX for earlier in outages):
+        # Probing a few suspects one by one would take long, and save no requests.
+        are_few_overdue = len(self._suspects) <= self._few_suspects and now >= self._suspected_at + PATIENCE_SECONDS
+        if (are_few_overdue and any(outages)) or any(
+            len(earlier - {self._successes}) >= OUTAGES_MAX for earlier in outages
+        ):
             self._wary_until = -math.inf
             return 0.0
         self._failures += not call.is_retry  # Bad items fail together again, so retries alone prove nothing.
@@ -83,13 +93,18 @@ class Outages:
         self._wait_seconds = min(2 * self._wait_seconds or FIRST_WAIT_SECONDS, WAIT_SECONDS_MAX)
         return self._wait_seconds
 
-    def set_aside(self, suspects: Iterable[Attempt]) -> None:
-        """Record that these tasks are released with a long delay, so that all others are tried first."""
+    def set_aside(self, suspects: Sequence[Attempt], now: float) -> float:
+        """Record that these tasks get a long delay, so that all others are tried first. Return the longest wait."""
         if len(self._suspects) > SUSPECTS_MAX:
             self._suspects.clear()
+        count = len(self._suspects)
         for attempt in suspects:
             self._suspects.setdefault(attempt.claim.task_id, set()).add(self._successes)
             self._are_suspects_aside = True
+        if len(self._suspects) == count:
+            return WAIT_SECONDS_MAX
+        self._suspected_at = now
+        return max(FIRST_WAIT_SECONDS, SECONDS_PER_SUSPECT * len(suspects))
 
     def recall_suspects(self) -> bool:
         """Return whether any were set aside since the last call. The caller must then end their delay."""

@@ -111,9 +111,9 @@ class Batches:
             slots.wait_out(call, f"Calls fail as they would under a rate limit: {call.error_origin}.", seconds, now)
         elif seconds := batcher.outages.notice_end(call, ending, now):
             reason = f"Calls keep failing, even with a single task: {ending.error}."
-            slots.wait_out(call, reason, seconds, now)
             suspects = batcher.take_begun()
-            batcher.outages.set_aside(suspects)
+            longest_seconds = batcher.outages.set_aside(suspects, now)
+            slots.wait_out(call, reason, min(seconds, longest_seconds), now)
             self._put_behind(batcher, suspects, reason, ASIDE_SECONDS)
         elif ending.kind is Kind.DONE:
             slots.recall_suspects()
