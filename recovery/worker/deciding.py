@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from recovery import handlers
 from recovery.app.task_functions import UnknownArgumentError
 from recovery.errors import InvalidEnvelope
 from recovery.model.chunks import position_in
-from recovery.model.exchange import Action, Update
+from recovery.model.exchange import TRIAL_SECONDS, Action, Update
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
 from recovery.worker import endings
@@ -60,6 +61,8 @@ class Decider:
             ending, error = self._decide_single(attempt, result, raised)
         if raised is not None and attempt.interruption is None and not isinstance(raised, NotForAll):
             ending.may_be_outage = endings.may_be_outage(raised, attempt.callee.permanent)
+            if ending.may_be_outage and attempt.runs_despite_pause and attempt.claim.is_last_attempt and ending.update:
+                ending.update = endings.uncounted(replace(ending.update, delay=TRIAL_SECONDS))
         return ending, error
 
     def _decide_single(

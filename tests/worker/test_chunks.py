@@ -280,7 +280,7 @@ def test_4_45_healthy_jobs_raise_no_alarm_and_have_the_run_time_of_a_chunk(open_
             concerns.extend(queue.overview().attention)
         if page < 3:
             clock.advance(10)
-            return NextChunk(page=page + 1)
+            return NextChunk(page=page + 1).delayed(2 * (page < 2))
         return None
 
     queue.send_all([sync.message(tenant) for tenant in range(30)])

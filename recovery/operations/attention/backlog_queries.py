@@ -235,8 +235,11 @@ class BacklogSql(Sql):
             is_member,
             tasks.c.available_at > tasks.c.received_at,
             run.c.claimed_at > self.now - history.steps * STEP_SECONDS,
-            # A job in chunks has been in the queue since its previous entry, unless it leaves gaps.
-            sa.case((is_chunk, tasks.c.available_at <= run.c.ended_at), else_=previous_end.is_(None) | is_wait),
+            # A job in chunks has been in the queue since its previous entry, unless it leaves long gaps.
+            sa.case(
+                (is_chunk, tasks.c.available_at <= run.c.ended_at + wait_seconds_max),
+                else_=previous_end.is_(None) | is_wait,
+            ),
         )
         runs = sample.source.join(run, is_same(run.c.number, tasks.c.number) & (run.c.subject == TASK))
         self._add(history, replace(sample, source=runs), since, run.c.claimed_at, is_counted)

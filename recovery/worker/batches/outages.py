@@ -14,7 +14,8 @@ WAIT_SECONDS_MAX: Final = 30.0
 WARY_SECONDS: Final = 300.0
 """For how long after a failed probe a single failure is enough, as under a rate limit that keeps returning."""
 ASIDE_SECONDS: Final = 300.0
-"""The delay of suspects. It ends early when a call succeeds, or when no other task is left to try."""
+ASIDE_SECONDS_MAX: Final = 3_600.0
+"""The limits of the delay of suspects. It ends early when a call succeeds, or when no other task is left to try."""
 PROBE_SECONDS: Final = 5.0
 """For how long a running probe keeps other calls from starting."""
 OUTAGES_MAX: Final = 2
@@ -42,7 +43,10 @@ class Outages:
         self._probes: set[Attempt] = set()
         self._suspects: dict[str, set[int]] = {}
         """The outages of each suspect, by task id. The number of successes before an outage identifies it."""
-        self._few_suspects = 2 * batch
+        self._few_suspects = 3 * batch
+        self._first_aside_at = 0.0
+        self.recovered_at = -math.inf
+        """When suspects or retries last succeeded, which showed that the provider had been at fault."""
         self._suspected_at = math.inf
         """When the newest suspect became one."""
         self._are_suspects_aside = False
@@ -73,7 +77,10 @@ class Outages:
             self._successes += 1
             self._failures = 0
             self._wait_seconds = 0.0
-            if call.is_merged and all(outages):  # It really was down.
+            is_in_trouble = bool(self._suspects) or now < self.recovered_at + WARY_SECONDS
+            were_suspects = call.is_merged and bool(outages) and all(outages)
+            if were_suspects or (call.is_retry and is_in_trouble):  # No item was to blame.
+                self.recovered_at = now
                 self._suspects.clear()
         self._needs_probe = False
         if not ending.may_be_outage:
@@ -98,6 +105,8 @@ class Outages:
         if len(self._suspects) > SUSPECTS_MAX:
             self._suspects.clear()
         count = len(self._suspects)
+        if not self._are_suspects_aside:
+            self._first_aside_at = now
         for attempt in suspects:
             self._suspects.setdefault(attempt.claim.task_id, set()).add(self._successes)
             self._are_suspects_aside = True
@@ -105,6 +114,10 @@ class Outages:
             return WAIT_SECONDS_MAX
         self._suspected_at = now
         return max(FIRST_WAIT_SECONDS, SECONDS_PER_SUSPECT * len(suspects))
+
+    def aside_seconds(self, now: float) -> float:
+        """Return the delay of suspects. It grows until all tasks were tried, so that lower priorities get a turn."""
+        return min(max(ASIDE_SECONDS, 4 * (now - self._first_aside_at)), ASIDE_SECONDS_MAX)
 
     def recall_suspects(self) -> bool:
         """Return whether any were set aside since the last call. The caller must then end their delay."""
@@ -126,13 +139,14 @@ class Throttling:
         self._waits = 0
         self._waited_for: set[str] = set()
         """The tasks of the call that caused the last wait. The success of other tasks proves nothing."""
-        self._last_wait_at = self._gave_up_at = -math.inf
+        self.helped_at = self._last_wait_at = self._gave_up_at = -math.inf
 
     def notice_success(self, call: Attempt) -> None:
         """Record that a merged call has succeeded."""
         if self._waited_for and not self._waited_for.isdisjoint(member.claim.task_id for member in call.members):
             self._waited_for = set()
             self._does_waiting_help = True
+            self.helped_at = call.began_at
             self._waits = 0
 
     def notice_failure(self, call: Attempt, failures_in_split: int, now: float) -> float:

@@ -11,7 +11,6 @@ from recovery.model.exchange import Declined, Exchange
 from recovery.worker import endings
 from recovery.worker.batches.batcher import Batcher
 from recovery.worker.batches.merged_calls import MergedCall
-from recovery.worker.batches.outages import ASIDE_SECONDS
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.state import RunState, WorkerState
@@ -114,7 +113,7 @@ class Batches:
             suspects = batcher.take_begun()
             longest_seconds = batcher.outages.set_aside(suspects, now)
             slots.wait_out(call, reason, min(seconds, longest_seconds), now)
-            self._put_behind(batcher, suspects, reason, ASIDE_SECONDS)
+            self._put_behind(batcher, suspects, reason, batcher.outages.aside_seconds(now))
         elif ending.kind is Kind.DONE:
             slots.recall_suspects()
 
