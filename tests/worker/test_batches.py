@@ -857,3 +857,17 @@ def test_4_41_a_dict_with_defaults_fills_its_gaps(queue, way):
     send_each(queue, way.task(batch=10, name="count")(lambda numbers: Counter([1, 1])), range(3))
     run_claimable(queue, way.app)
     assert column(queue, "result") == [[0], [2], [0]]
+
+
+@plain
+@only_sqlite
+@pytest.mark.slow
+def test_4_46_tasks_that_always_fail_do_end(queue, way):
+    def report(outcome):
+        if outcome.state in ("failed", "expired") and not queue.has_open():
+            worker.stop()
+
+    send_each(queue, doubling(way, [], lambda numbers: 1 / 0, batch=8), range(8))
+    worker = Worker(queue, way.app, report=report)
+    worker.run()
+    assert (column(queue, "state"), column(queue, "attempts")) == (["failed"] * 8, [3] * 8)

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
         ("one item", True, 37, 0, 0),  # 37
         pytest.param("one item", False, 83, 0, 0, marks=long),  # 83
         pytest.param("halves fly", False, 230, 0, 200, marks=long),  # 129; one doubled call times out
-        pytest.param("slow rate", False, 200, 0, 0, marks=long),  # 2,494, and 22 failed tasks
+        pytest.param("slow rate", False, 250, 0, 0, marks=long),  # 2,494, and 22 failed tasks
         pytest.param("slow rate", True, 257, 0, 0, marks=long),  # 257
         pytest.param("1% bad", True, 410, 0, 0, marks=long),  # 397
         pytest.param("1,000 bad", True, 20, 0, 0, marks=long),  # 15

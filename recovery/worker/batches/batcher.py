@@ -166,7 +166,8 @@ class Batcher:
         for member in members:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
         blamed_at = max(self.outages.recovered_at, self._throttling.helped_at)
-        if members[0].is_retry and members[0].claim.is_last_attempt and now < blamed_at + SPARING_SECONDS:
+        is_provider_in_doubt = now < max(blamed_at + SPARING_SECONDS, self.outages.wary_until)
+        if members[0].is_retry and members[0].claim.is_last_attempt and is_provider_in_doubt:
             members[0].exempt_from_pause()
         return MergedCall(members, now) if len(members) > 1 else members[0]
 

@@ -38,7 +38,7 @@ class Outages:
         self._failures = 0
         self._successes = 0
         self._wait_seconds = 0.0
-        self._wary_until = -math.inf
+        self.wary_until = -math.inf
         self._needs_probe = False
         self._probes: set[Attempt] = set()
         self._suspects: dict[str, set[int]] = {}
@@ -71,7 +71,7 @@ class Outages:
         """Record how a call has ended. Return the seconds to wait if the provider seems to be down, or else 0."""
         if call in self._probes:
             self._probes.remove(call)
-            self._wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
+            self.wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
         outages = [self._suspects.get(member.claim.task_id, set()) for member in call.members if self._suspects]
         if ending.kind in (Kind.DONE, Kind.PERMANENT):  # The provider answers.
             self._successes += 1
@@ -90,10 +90,10 @@ class Outages:
         if (are_few_overdue and any(outages)) or any(
             len(earlier - {self._successes}) >= OUTAGES_MAX for earlier in outages
         ):
-            self._wary_until = -math.inf
+            self.wary_until = -math.inf
             return 0.0
         self._failures += not call.is_retry  # Bad items fail together again, so retries alone prove nothing.
-        is_wary = now < self._wary_until
+        is_wary = now < self.wary_until
         self._needs_probe = is_wary or self._failures > self._failures_max
         if call.is_merged or not is_wary:
             return 0.0
