@@ -3,6 +3,7 @@
 import logging
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import Final
@@ -22,23 +23,27 @@ def always_enabled_logger(name: str) -> logging.Logger:
 logger: Final = always_enabled_logger("recovery")
 
 
-class _WarnOnce:
-    """Logs a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
+class _OnlyOnce:
+    """Like `functools.cache`, which would let two threads through if they made the first call together."""
 
-    def __init__(self) -> None:
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self.__wrapped__ = warn
         self._first_calls: dict[str, object] = {}
 
     def __call__(self, sentence: str) -> None:
         call = object()
-        if self._first_calls.setdefault(sentence, call) is call:  # `functools.cache` would let two threads through.
-            logger.warning("Warning: %s", sentence)
+        if self._first_calls.setdefault(sentence, call) is call:
+            self.__wrapped__(sentence)
 
     def cache_clear(self) -> None:
         """Forget which warnings have been logged."""
         self._first_calls.clear()
 
 
-warn_once: Final = _WarnOnce()
+@_OnlyOnce
+def warn_once(sentence: str) -> None:
+    """Log a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
+    logger.warning("Warning: %s", sentence)
 
 
 @cache

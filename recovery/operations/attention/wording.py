@@ -30,7 +30,7 @@ from recovery.storage.moves.marks import Departure
 BAD_ENDS: Final = {
     states.FAILED: "failed",
     states.EXPIRED: "expired",
-    states.HOP_LIMIT: "reached the hop or chain limit",
+    states.HOP_LIMIT: "reached max_hops or the chain limit",
 }
 STEP_WARNINGS: Final = {
     kinds.STEPS_DIFFER: "differed from stored steps, and may have skipped or repeated an effect,",
@@ -233,7 +233,7 @@ def failures(state: str, tasks: Affected, behind: int = 0) -> Concern:
     else:
         headline = f"{tasks.total} {BAD_ENDS[state]} in the last {BAD_END_HOURS} hours"
         if state == states.HOP_LIMIT:
-            headline += " (see max_hops and chain_tasks_max; a job that continues itself needs NextChunk)"
+            headline += " (see NextChunk)"
         command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
     groups = tasks.groups
     concern = _with_error(state, tasks._replace(error=groups[0].error) if groups else tasks, headline, command)
