@@ -67,6 +67,7 @@ def test_8_14_every_view_has_the_same_answer(queue, clock, run, database_url):
         assert "broke" not in api.page("/", Cookie=f"recovery={queue.create_token('another')}")[1]
     views = (run("recovery status"), run("recovery doctor", 1), page)
     assert "broke <b>" not in page
+    assert all("max_hops" in view and "NextChunk" in view for view in views[:2])
     assert "\x1b" not in "".join(views)
     for concern in queue.overview().attention:
         listed = {json.loads(line)["task_id"] for line in run(f"{concern.command} --json").splitlines()}

@@ -15,6 +15,7 @@ from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, Database, Why, duration
 from recovery.cli.output.terminal import cut, table, table_with_notes, wrapped
+from recovery.model import states
 from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
 from recovery.model.failures import short_error
@@ -23,6 +24,7 @@ from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
 from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
+from recovery.operations.attention.wording import HOP_LIMIT_ADVICE
 from recovery.storage.urls import without_secrets
 
 NAMED_MAX = 5
@@ -125,6 +127,8 @@ def concern_lines(concern: Concern) -> Iterator[str]:
     An entry about failed tasks also lists the most common errors.
     """
     yield wrapped(f"  {one_line(concern.headline or concern.sentence)}")
+    if concern.headline and concern.kind == states.HOP_LIMIT:
+        yield f"    {HOP_LIMIT_ADVICE}"
     for group in concern.groups[:GROUPS_MAX]:
         count = f"about {group.count}" if group.is_estimate else str(group.count)
         times = " to ".join(dict.fromkeys(clock_time(at)[-8:] for at in (group.first_at, group.last_at) if at))

@@ -30,8 +30,9 @@ from recovery.storage.moves.marks import Departure
 BAD_ENDS: Final = {
     states.FAILED: "failed",
     states.EXPIRED: "expired",
-    states.HOP_LIMIT: "reached max_hops or the chain limit",
+    states.HOP_LIMIT: "reached the hop or chain limit",
 }
+HOP_LIMIT_ADVICE: Final = "See max_hops and chain_tasks_max. To continue a long job, return NextChunk."
 STEP_WARNINGS: Final = {
     kinds.STEPS_DIFFER: "differed from stored steps, and may have skipped or repeated an effect,",
     kinds.ONCE_LATE: "had a `once` function that returned too late, and may have run twice,",
@@ -232,14 +233,14 @@ def failures(state: str, tasks: Affected, behind: int = 0) -> Concern:
         command = suggested("list", state=state)
     else:
         headline = f"{tasks.total} {BAD_ENDS[state]} in the last {BAD_END_HOURS} hours"
-        if state == states.HOP_LIMIT:
-            headline += " (see NextChunk)"
         command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
     groups = tasks.groups
     concern = _with_error(state, tasks._replace(error=groups[0].error) if groups else tasks, headline, command)
     if groups[1:]:
         share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"
         concern = replace(concern, sentence=f"{headline}, {share} with: {short_error(groups[0].error)}")
+    if state == states.HOP_LIMIT:
+        concern = replace(concern, sentence=f"{concern.sentence}. {HOP_LIMIT_ADVICE}")
     return replace(concern, groups=groups, headline=headline if groups else None)
 
 
