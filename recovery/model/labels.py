@@ -18,6 +18,7 @@ from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
 from recovery.model.secrets import masked
 from recovery.model.states import DONE
 from recovery.model.suggestions import in_quotes
+from recovery.short_ids import short_id
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
 CALL_ID: Final = re.compile(r"recovery:call:\w+:(?:(?P<step>\d+)|named-[\w-]+):(?P<item>\d+)(:\d+)?")
@@ -127,10 +128,10 @@ def logged_name(task: Named) -> str:
     It includes an id that commands accept, and nothing from the payload.
     """
     if task.title is not None:
-        return f"{task.task_id[:12]} {quoted_text(task.title)}"
+        return f"{short_id(task.task_id)} {quoted_text(task.title)}"
     if not _has_generated_id(task):
         return in_quotes(task.message_id)
-    return f"{task.task_id[:12]} in {quoted_text(task.queue)}"
+    return f"{short_id(task.task_id)} in {quoted_text(task.queue)}"
 
 
 def _subject(task: Task | Claim) -> str | None:

@@ -20,6 +20,7 @@ from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.tasks.queries import UNREADABLE, decoded
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.callers import CallerSql
+from recovery.short_ids import short_id
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.backends.sqlite.checkpoints import can_lose_commits
@@ -236,6 +237,6 @@ def _check_data(connection: sa.Connection, settings: Settings) -> Iterator[Findi
         if decoded(row.payload) is UNREADABLE:
             yield Finding(
                 "error",
-                f"The payload of task {row.task_id[:12]} cannot be read.",
-                f"recovery cancel {row.task_id[:12]}, then send the message again",
+                f"The payload of task {short_id(row.task_id)} cannot be read.",
+                f"recovery cancel {short_id(row.task_id)}, then send the message again",
             )

@@ -17,6 +17,7 @@ from recovery.model.suggestions import suggested
 from recovery.operations.workload_statistics import HOUR, FunctionRuns, WorkloadSql
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.tasks.lists import function_name, has_state
+from recovery.short_ids import short_id
 from recovery.storage.schema import is_running
 
 LONG_SECONDS_MIN: Final = 60
@@ -45,7 +46,9 @@ class LongRuns(Sql):
             duration = self._duration_text(rows[0])
             sentence = f"{len(rows)} running for {'up to ' if rows[1:] else ''}{duration}, but {usually}"
             task_ids = tuple(row.task_id for row in rows[:EXAMPLES_MAX])
-            yield Concern(kinds.RUNNING_LONG, len(rows), sentence, suggested("show", task_ids[0][:12]), None, task_ids)
+            yield Concern(
+                kinds.RUNNING_LONG, len(rows), sentence, suggested("show", short_id(task_ids[0])), None, task_ids
+            )
 
     def problem_of(self, task: Task) -> str | None:
         """Return a sentence that compares a hung task's run time with the usual one, or None if it is not hung."""

@@ -22,6 +22,7 @@ from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.retries.retry_plans import RetryPlan
 from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.workflows.step_calls import TEXT_CHARACTERS, StepCallRow, step_rows
+from recovery.short_ids import short_id
 
 CALLS_SHOWN_MAX: Final = 5
 VALUE_SHOWN_CHARACTERS: Final = 60
@@ -84,7 +85,7 @@ class StepStatus:
         )
         outcome = f"{self.by!r} answered{answer} at {when}" if self.by else self.state or "purged"
         outcome += "" if self.comment is None else f", with the comment {quoted_text(self.comment)}"
-        return f"{self.kind} {self.target!r}{question}: {outcome}{value} (task {self.task_id[:12]})"
+        return f"{self.kind} {self.target!r}{question}: {outcome}{value} (task {short_id(self.task_id)})"
 
 
 def as_status(row: StepCallRow) -> StepStatus:
@@ -209,4 +210,4 @@ def waiting_for(steps: Sequence[StepStatus]) -> str:
         what = f"the event {first.target!r} {first.label or ''}".strip()
     else:
         what = f"{'its call' if len(calls) == 1 else f'{len(calls)} calls, the first'} to {first.target!r}"
-    return f"it waits for {what}; see: recovery show {str(first.task_id)[:12]}"
+    return f"it waits for {what}; see: recovery show {short_id(str(first.task_id))}"

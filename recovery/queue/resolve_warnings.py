@@ -7,6 +7,7 @@ from recovery.model.states import DONE
 from recovery.model.workflows.steps import StepKind
 from recovery.operations.explain import Explanation
 from recovery.queue.queue import Queue
+from recovery.short_ids import short_id
 
 
 def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
@@ -19,7 +20,7 @@ def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
         return []
     calls = [step.task_id for step in story.steps if step.kind == StepKind.CALL and step.state != DONE]
     if story.steps and task.caller is None:
-        instead = f"; to let it go on, resolve its call instead (task {str(calls[-1])[:12]})" if calls else ""
+        instead = f"; to let it go on, resolve its call instead (task {short_id(str(calls[-1]))})" if calls else ""
         return [f"this result ends the whole request, and its remaining steps are never taken{instead}"]
     request: Task | None = task
     while request is not None and request.caller is not None:
@@ -27,4 +28,4 @@ def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
     if request is None or request is task:
         return []
     warnings = queue.retry_warnings([request.task_id]).get(request.task_id, ())
-    return [f"for its request, {text}" for text in warnings if task.task_id[:12] not in text]
+    return [f"for its request, {text}" for text in warnings if short_id(task.task_id) not in text]

@@ -56,6 +56,7 @@ from recovery.model.workflows.steps import FIRST_STEP
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
 from recovery.repositories.sql.messages.continuations import earlier_ids
+from recovery.short_ids import short_id
 from recovery.storage.database import url_of
 from recovery.storage.disk import write_synced
 from recovery.storage.settings import HIDDEN, SECRET_VARIABLES
@@ -222,7 +223,7 @@ class AgentHandler:
             self._check.note_parent_result(parent_result)
         name = str(checkpoint.get("worktree", ""))
         if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release started the task.
-            name = Path(str(run.get("folder"))).name[:12]
+            name = short_id(Path(str(run.get("folder"))).name)
         try:
             with locked(repository):
                 if NAME.fullmatch(name):
@@ -333,7 +334,7 @@ class AgentHandler:
             warning = (
                 "Warning: %s answered task %s before it had loaded recovery's tools. Check that `recovery mcp` runs."
             )
-            logger.warning(warning, self._name, claim.task_id[:12])
+            logger.warning(warning, self._name, short_id(claim.task_id))
         if report.has_reached_budget:
             raise spending.stop_at_budget(run, report)
         if steps.is_noted() and not has_unstored_sends(run):

@@ -20,6 +20,7 @@ from recovery.model.exchange import Exchange
 from recovery.model.inputs.costs import BUDGET_USD_MIN, DIGITS, USD_MAX, RequestCost, RunCost, dollars
 from recovery.model.messages import Claim
 from recovery.queue import Queue
+from recovery.short_ids import short_id
 from recovery.worker.loop import logger
 
 SETTLED: Final = "cost.json"
@@ -59,7 +60,7 @@ class Spending:
             self._conversation.record(session, total)
         if usd is None and self._claim.budget_usd is not None:
             warning = "Warning: Task %s has a budget, but this run cannot be counted against it: %s reported no cost."
-            logger.warning(warning, self._claim.task_id[:12], self._name)
+            logger.warning(warning, short_id(self._claim.task_id), self._name)
         return self._report(run, usd, is_new=True)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:

@@ -26,6 +26,7 @@ from recovery.handlers import Failed, log
 from recovery.model.fields import as_title
 from recovery.model.labels import asked_text, label
 from recovery.model.messages import Claim
+from recovery.short_ids import short_id
 from recovery.storage.disk import remove_folder, sync_file_systems, write_synced
 from recovery.storage.folders import data_folder, make_data_folder
 from recovery.system import fcntl, try_to_lock
@@ -70,7 +71,7 @@ class Worktree:
         """Choose an unused worktree name for a task, and return the `Worktree` without creating it on disk."""
         # The name is the start of the task id, plus a number if it is taken. That can happen because tasks in different
         # databases can have the same id.
-        names = (task_id[:12] + (f"-{number}" if number > 1 else "") for number in itertools.count(1))
+        names = (short_id(task_id) + (f"-{number}" if number > 1 else "") for number in itertools.count(1))
         worktrees = (cls.named(repository, name, subject) for name in names)
         return next(worktree for worktree in worktrees if not (worktree.folder.exists() or worktree.has_branch()))
 
@@ -389,12 +390,12 @@ def first_paths(paths: Sequence[str]) -> list[str]:
 def subject_of(claim: Claim) -> str:
     """Return a one-line summary of the task, for use as a commit subject."""
     text = claim.title or asked_text(claim.payload) or label(claim)
-    return as_title(text, SUBJECT_CHARACTERS_MAX) or f"Task {claim.task_id[:12]}"
+    return as_title(text, SUBJECT_CHARACTERS_MAX) or f"Task {short_id(claim.task_id)}"
 
 
 def commit_message(claim: Claim) -> str:
     """Build the message for committing an agent's work: a summary of the task, and its id for `recovery show`."""
-    return f"{subject_of(claim)}\n\nRecovery-Task: {claim.task_id[:12]}"
+    return f"{subject_of(claim)}\n\nRecovery-Task: {short_id(claim.task_id)}"
 
 
 def _branch_words(subject: str) -> list[str]:

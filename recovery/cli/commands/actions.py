@@ -17,7 +17,6 @@ from recovery.cli.commands.started_calls import StartedCallWarnings
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     By,
     Database,
@@ -36,6 +35,7 @@ from recovery.model.states import CANCELLED, DEAD, OUTCOME_UNKNOWN, TASK_ENDED
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
 from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry, with_unknown_outcome
+from recovery.short_ids import short_id
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
@@ -125,7 +125,7 @@ def retry(
                 if now:
                     queue.run_now(ack.task_id, by, why)  # A retry can inherit a delay.
                 hint = "  (--now skips its delay)" if ack.duplicate and not now else ""
-                text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}"
+                text = f"{'already open' if ack.duplicate else 'retried'}  {short_id(ack.task_id)}"
                 yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}{hint}"
 
         # The service commits each retry separately, so use batches of one to print every committed retry.
@@ -154,7 +154,7 @@ def warn_of_pauses(queue: Queue) -> None:
 def run_now(queue: Queue, task_id: str, name: str, by: str | None, why: str | None, *, as_json: bool) -> str:
     """End an open task's delay, and return the line to print."""
     was_delayed = queue.run_now(task_id, by, why)
-    text = f"{'due now' if was_delayed else 'not delayed'}  {task_id[:ID_CHARACTERS]}  {name}"
+    text = f"{'due now' if was_delayed else 'not delayed'}  {short_id(task_id)}  {name}"
     return json.dumps({"task_id": task_id, "was_delayed": was_delayed}) if as_json else text
 
 
@@ -224,7 +224,7 @@ def cancel(
 
 def already_ended(queue: Queue, task_ids: Sequence[str]) -> WrongState:
     """Return one error for all the tasks that ended before they could be cancelled."""
-    command = suggested("show", task_ids[0][:ID_CHARACTERS])
+    command = suggested("show", short_id(task_ids[0]))
     if len(task_ids) > 1:
         return WrongState(f"{len(task_ids):,} tasks have already ended. For the first, see: {command}")
     return WrongState(f"The task of message {message_name(queue, task_ids[0])} has already ended. See: {command}")
@@ -282,7 +282,7 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
     names = labels_of(to_retry(queue, wanted))
     # A workflow's child tasks and questions are retried through the workflow, so print a hint if only they match.
     if not names and (call := next((task for task in matching_tasks(queue, wanted) if task.caller), None)):
-        command = suggested("show", str(call.caller)[:ID_CHARACTERS])
+        command = suggested("show", short_id(str(call.caller)))
         print(
             f"Only calls and questions match. Retry their callers instead. For an example, see: {command}",
             file=sys.stderr,
@@ -294,7 +294,7 @@ def without_unknown(queue: Queue, names: Mapping[str, str]) -> dict[str, str]:
     """Name the requests that have a call with an unknown outcome, and return the others. Exit if none is left."""
     others = dict(names)
     for task_id in with_unknown_outcome(queue, list(names)):
-        command = suggested("show", task_id[:ID_CHARACTERS])
+        command = suggested("show", short_id(task_id))
         text = f"Skipped {others.pop(task_id)}, because one of its calls may have taken effect. See: {command}"
         print(wrapped(text), file=sys.stderr)
     if len(others) < len(names):

@@ -10,7 +10,6 @@ import typer
 
 from recovery import PayloadCollision, Unauthorized
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     DatabaseOrService,
     Sender,
@@ -19,6 +18,7 @@ from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.display import printable
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.validation import checked_text
+from recovery.short_ids import short_id
 from recovery.storage.settings import is_service
 
 
@@ -45,5 +45,5 @@ def emit(
         except (PayloadCollision, Unauthorized) as refusal:
             print_error(str(refusal))
             raise typer.Exit(1) from None
-    line = f"{'duplicate' if ack.duplicate else 'emitted'}  {name!r} to {to!r}  task {ack.task_id[:ID_CHARACTERS]}"
+    line = f"{'duplicate' if ack.duplicate else 'emitted'}  {name!r} to {to!r}  task {short_id(ack.task_id)}"
     print(json.dumps(asdict(ack)) if as_json else printable(line))

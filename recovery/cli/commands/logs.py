@@ -13,7 +13,6 @@ import typer
 from recovery import Explanation, Queue
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     DatabaseOrService,
     TaskId,
@@ -25,6 +24,7 @@ from recovery.model.logs import Log, without_colours
 from recovery.model.states import DONE, RUNNING, SUSPENDED, TASK_ENDED, TASK_OPEN
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.model.workflows.steps import StepKind
+from recovery.short_ids import short_id
 
 POLL_SECONDS: Final = 0.5
 
@@ -49,7 +49,7 @@ def logs(
         explanation = explanation if exact else latest_retry(queue, explanation.task) or explanation
         printer = Printer(as_json=as_json)
         if explanation.task.retry_of is not None:
-            earlier = suggested("logs", explanation.task.retry_of[:ID_CHARACTERS], exact=True)
+            earlier = suggested("logs", short_id(explanation.task.retry_of), exact=True)
             printer.remark(f"This is a retry. For the earlier log: {earlier}")
         if follow:
             raise typer.Exit(follow_to_end(queue, explanation.task_id, printer))
@@ -101,7 +101,7 @@ def print_wait_reason(explanation: Explanation, printer: Printer) -> None:
     printer.remark(f"Waiting: {for_this_database(explanation.next)}")
     calls = [step.task_id for step in explanation.steps if step.state in TASK_OPEN and step.kind == StepKind.CALL]
     if calls and calls[0]:
-        printer.remark(f"For the call's output: {suggested('logs', calls[0][:ID_CHARACTERS], follow=True)}")
+        printer.remark(f"For the call's output: {suggested('logs', short_id(calls[0]), follow=True)}")
 
 
 def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:

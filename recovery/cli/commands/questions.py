@@ -14,7 +14,6 @@ import typer
 from recovery import Queue, Task, Unauthorized, WrongState
 from recovery.agents.programs.supervisor import MARK
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     By,
     DatabaseOrService,
@@ -26,6 +25,7 @@ from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import requests_of
 from recovery.model.states import ASKED
 from recovery.model.suggestions import quoted, suggested
+from recovery.short_ids import short_id
 from recovery.storage.settings import is_service
 
 Person = Annotated[
@@ -56,15 +56,15 @@ def format_questions(queue: Queue, tasks: list[Task], url: str) -> str:
 
 
 def _lines(task: Task, request: str | None, url: str) -> Iterator[str]:
-    name = str(task.root)[:ID_CHARACTERS] + ("" if request is None else f" {quoted_text(request)}")
-    yield wrapped(f"{task.task_id[:ID_CHARACTERS]}  {task.sender!r} asks {task.queue!r}, for request {name}")
+    name = short_id(str(task.root)) + ("" if request is None else f" {quoted_text(request)}")
+    yield wrapped(f"{short_id(task.task_id)}  {task.sender!r} asks {task.queue!r}, for request {name}")
     yield from quotation(task.payload["question"])
     if choices := task.payload["choices"]:
         yield from quotation(f"Choices: {', '.join(map(quoted, choices))}")
     if task.state == ASKED:
         person = {"as": None if is_service(url) else task.queue}
         yield f"  Asked at {clock_time(task.received_at)}, open until {clock_time(task.deadline)}."
-        yield f"  {suggested('answer', task.task_id[:ID_CHARACTERS], 'CHOICE' if choices else 'TEXT', **person)}"
+        yield f"  {suggested('answer', short_id(task.task_id), 'CHOICE' if choices else 'TEXT', **person)}"
 
 
 def answer(
@@ -103,7 +103,7 @@ def answer(
             queue.answer(task.task_id, text, by, comment=comment)
         except (Unauthorized, WrongState) as error:
             refuse(str(error))
-    line = f"answered  {task.task_id[:ID_CHARACTERS]}  {quoted_text(text)}"
+    line = f"answered  {short_id(task.task_id)}  {quoted_text(text)}"
     print(json.dumps({"task_id": task.task_id, "state": "done", "answer": text}) if as_json else line)
 
 

@@ -26,7 +26,6 @@ from recovery.cli.commands.actions import (
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     By,
     DatabaseOrService,
@@ -41,6 +40,7 @@ from recovery.model.states import CANCELLED, OUTCOME_UNKNOWN, TASK_BAD_ENDS
 from recovery.model.suggestions import suggested
 from recovery.queue.resolve_warnings import warnings_of_result
 from recovery.queue.selection import matching_tasks, to_retry
+from recovery.short_ids import short_id
 
 Result = Annotated[
     str | None, typer.Option("--result", metavar="JSON", help="The result to record, such as '\"paid\"'.")
@@ -105,7 +105,7 @@ def resolve(
                 raise WrongState(f"Message {message_name(queue, ended_id)} was retried in the meantime.")
             resolved = queue.resolve(ended_id, value, by=by, why=why)
             verb = "closed" if result is None else "resolved"
-            text = f"{'already ' * resolved.duplicate}{verb}  {resolved.task_id[:ID_CHARACTERS]}  {names[ended_id]}"
+            text = f"{'already ' * resolved.duplicate}{verb}  {short_id(resolved.task_id)}  {names[ended_id]}"
             yield json.dumps(asdict(resolved)) if as_json else text + _next_step_text(resolved)
 
         run_in_batches(list(reversed(names)), settle)
@@ -118,9 +118,9 @@ def _parsed(result: str | None) -> Any:
 
 def _next_step_text(resolved: Resolved) -> str:
     if resolved.request is not None:
-        return f"\nIts request continues as task {resolved.request[:ID_CHARACTERS]}."
+        return f"\nIts request continues as task {short_id(resolved.request)}."
     if not resolved.failed_calls:
         return ""
     count = len(resolved.failed_calls)
-    command = suggested("show", resolved.failed_calls[0][:ID_CHARACTERS])
+    command = suggested("show", short_id(resolved.failed_calls[0]))
     return f"\nFailed calls left in its request: {count}. Resolve them, or retry the request.\nThe next one: {command}"

@@ -12,11 +12,11 @@ from typing import Self
 
 from recovery import Queue, Task
 from recovery.cli.commands.tasks import latest_retry, whole_chain
-from recovery.cli.options import ID_CHARACTERS
 from recovery.cli.output.terminal import wrapped
 from recovery.model.states import RUNNING, SUSPENDED, TASK_OPEN
 from recovery.model.workflows.steps import StepKind
 from recovery.operations.step_status import StepStatus
+from recovery.short_ids import short_id
 
 
 class StartedCallWarnings:
@@ -77,5 +77,5 @@ def started_call_warnings(queue: Queue, request: Task | None, calls: list[StepSt
     claimed = {task.task_id for task in whole_chain(queue, request) if task.attempts} if request else set()
     for call in calls:
         if call.state in (RUNNING, SUSPENDED) or call.task_id in claimed:
-            name = f"{call.target!r} (task {str(call.task_id)[:ID_CHARACTERS]})"
+            name = f"{call.target!r} (task {short_id(str(call.task_id))})"
             yield f"Warning: The call to {name} had already started, and may have taken effect."

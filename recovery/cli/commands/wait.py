@@ -16,7 +16,6 @@ from recovery import (
     Task,
 )
 from recovery.cli.options import (
-    ID_CHARACTERS,
     AsJson,
     DatabaseOrService,
     call_with_retry,
@@ -31,6 +30,7 @@ from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.queue.queue import pauses
 from recovery.queue.waking import Alarm
+from recovery.short_ids import short_id
 from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
@@ -60,7 +60,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool,
         try:
             task = end_within(timeout)
         except TimeoutError:
-            command = suggested("show", task_id[:ID_CHARACTERS])
+            command = suggested("show", short_id(task_id))
             raise TimeoutError(f"The task has not ended yet. Wait again, or see: {command}") from None
     if as_json:
         print(json.dumps(asdict(task)), flush=True)
@@ -71,7 +71,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool,
         for remark in agent_remarks(task):
             print(remark, file=sys.stderr, flush=True)
     else:
-        command = suggested("show", task.task_id[:ID_CHARACTERS])
+        command = suggested("show", short_id(task.task_id))
         why = f": {one_line(task.reason)}" if readable(task.reason) else ""
         hint = " To wait for that task, add --follow." if task.superseded_by else ""
         print_error(f"The task is {task.state}{why}.{hint} See: {command}")

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 from recovery import Queue
-from recovery.cli.options import ID_CHARACTERS
 from recovery.cli.output.terminal import print_error, reserve_output
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.integrations.logs import is_logging_json
@@ -19,6 +18,7 @@ from recovery.model.encoding.display import one_line
 from recovery.model.labels import logged_name
 from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
+from recovery.short_ids import short_id
 from recovery.worker import Outcome
 from recovery.worker.execution.attempt import Kind
 from recovery.worker.execution.state import ChunkLines
@@ -107,5 +107,5 @@ def outcome_text(outcome: Outcome) -> str:
     attempt = f"attempt {outcome.attempt}: " if outcome.attempt else ""
     text += f"  {attempt}{outcome.logged_error()}" if outcome.error else ""
     if outcome.state == FAILED:
-        text += f"\n         See: {suggested('show', outcome.task_id[:ID_CHARACTERS])}"
+        text += f"\n         See: {suggested('show', short_id(outcome.task_id))}"
     return text

@@ -31,6 +31,7 @@ from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK
 from recovery.operations.activity import database_time
 from recovery.queue import Queue, database_runtime
 from recovery.queue.selection import RETRY_BATCH, BulkCancel, spares_started, to_cancel, to_retry
+from recovery.short_ids import SHORT_ID_CHARACTERS, short_id
 
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "retry": (*TASK_BAD_ENDS, CANCELLED),
@@ -40,9 +41,8 @@ ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
 """The task states by which the list may be filtered for each bulk action. None means no state filter."""
 EXAMPLES_MAX: Final = 5
 WARNED_MAX: Final = 100
-ID_CHARACTERS: Final = 12
 FENCE_DIGITS_MAX: Final = 19
-CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (ID_CHARACTERS + FENCE_DIGITS_MAX + 1)
+CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (SHORT_ID_CHARACTERS + FENCE_DIGITS_MAX + 1)
 
 
 async def confirm(site: Site, request: Request, access: Access) -> Response:
@@ -126,7 +126,7 @@ async def _retry_or_resolve(
 
 def _confirmation_of(task: Task, wanted: TaskFilter) -> str:
     """Return the text by which the form remembers a task. It changes if a task that should be waiting is claimed."""
-    return task.task_id[:ID_CHARACTERS] + (str(task.fence) if spares_started(wanted) else "")
+    return short_id(task.task_id) + (str(task.fence) if spares_started(wanted) else "")
 
 
 def _cancel(queue: Queue, wanted: TaskFilter, tasks: Iterator[Task], by: Actor, why: str | None) -> tuple[int, bool]:

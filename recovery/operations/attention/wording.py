@@ -25,6 +25,7 @@ from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleTimeRow
+from recovery.short_ids import short_id
 from recovery.storage.moves.marks import Departure
 
 BAD_ENDS: Final = {
@@ -180,7 +181,7 @@ def held_function(subject: Subject, held: Held) -> Concern:
         Declined.PAUSED.value,
         held.tasks.total + held.behind,
         f"{cause}. {held.tasks.total} held by a pause{behind}, next trial {trial}. {RESUMES}",
-        suggested("show", example_id[:12]),
+        suggested("show", short_id(example_id)),
         queue,
         held.tasks.task_ids,
         can_unpause=True,
@@ -320,7 +321,7 @@ def _with_error(kind: str, rows: Affected, sentence: str, command: str | None = 
     """Build a concern that quotes an example error, if there is one. The default command shows the first task."""
     example = "" if rows.total == 1 else ", for example"
     ending = f"{example}: {short_error(rows.error)}" if rows.error else ""
-    command = command or suggested("show", rows.task_ids[0][:12])
+    command = command or suggested("show", short_id(rows.task_ids[0]))
     return Concern(kind, rows.total, sentence + ending, command, task_ids=rows.task_ids)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
+from recovery.short_ids import short_id
 from recovery.storage.backends.base import DEPENDENT_OBJECTS, original, reported, sqlstate
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.schema import Tables
@@ -104,7 +105,7 @@ class DowngradeChecks:
         query = self._waiting_query()
         if query is None or not (rows := connection.exec_driver_sql(f"{query} ORDER BY t.number").all()):
             return
-        named = ", ".join(f"{task_id[:12]} ({state})" for task_id, state in rows[:NAMED_MAX])
+        named = ", ".join(f"{short_id(task_id)} ({state})" for task_id, state in rows[:NAMED_MAX])
         more = f" and {len(rows) - NAMED_MAX:,} more" if len(rows) > NAMED_MAX else ""
         raise DowngradeRefused(
             f"Revision {self._target} cannot continue these tasks, so they must end first: {named}{more}. "

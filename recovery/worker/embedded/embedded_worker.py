@@ -25,6 +25,7 @@ from recovery.app.application import App, call_in_contexts
 from recovery.app.database_choice import is_in_test
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.queue import checkpoint_at_stop
+from recovery.short_ids import short_id
 from recovery.storage.forks import call_after_fork, notice_fork, reset_after_fork
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Backoff
@@ -344,7 +345,7 @@ def _release_tasks() -> bool:
 def _warn_of_unreleased() -> None:
     for worker in _workers.copy():
         for attempt in worker.execution_state.run.attempts.copy() if worker.execution_state.is_exiting else ():
-            logger.warning("Task %s could not be released, so it waits for its lease.", attempt.claim.task_id[:12])
+            logger.warning("Task %s could not be released, so it waits for its lease.", short_id(attempt.claim.task_id))
 
 
 def _release_at_exit() -> None:

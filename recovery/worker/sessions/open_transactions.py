@@ -21,6 +21,7 @@ from recovery import handlers
 from recovery.app.session_sends import task_session
 from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
+from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution.attempt import Attempt
@@ -219,7 +220,7 @@ def check_left_open(attempt: Attempt) -> None:
     # The completer warns about a lost finish.
     has_lost_finish = attempt.session.has_own_finish and callee.new_session is None
     if attempt.session.uncommitted and has_succeeded and not has_lost_finish:
-        logger.warning(NOT_SENT, attempt.claim.task_id[:12])
+        logger.warning(NOT_SENT, short_id(attempt.claim.task_id))
     for session in [session for session in attempt.session.begun or () if session.in_transaction()]:
         if not callee.has_left_transaction:
             callee.has_left_transaction = True

@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from recovery import Queue, RecoveryError, handlers
-from recovery.cli.options import ID_CHARACTERS, AsJson, Database
+from recovery.cli.options import AsJson, Database
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line, quoted_text
@@ -21,6 +21,7 @@ from recovery.model.labels import label
 from recovery.model.suggestions import suggested
 from recovery.operations.doctor import Finding
 from recovery.queue import database_runtime
+from recovery.short_ids import short_id
 from recovery.storage.moves import marks
 
 AppName = Annotated[
@@ -102,7 +103,7 @@ def _rehearsal_findings(
             bar.update(f"{outcomes.total():,} replayed")
             if prediction.outcome != GOES_ON:
                 sentence = f"{quoted_text(label(task))} in {task.queue!r}{verdict}: {prediction.reason}"
-                command = suggested("show", task.task_id[:ID_CHARACTERS])
+                command = suggested("show", short_id(task.task_id))
                 yield Finding("error" if prediction.outcome == FAILS else "warning", sentence, command)
     counts = f"{outcomes[GOES_ON]} would continue, {outcomes[DIFFERS]} would differ, {outcomes[FAILS]} would fail."
     counts += f" Cannot tell: {outcomes[CANNOT_TELL]}." * bool(outcomes[CANNOT_TELL])

@@ -35,6 +35,7 @@ from recovery.repositories.sql.messages.keys import SEPARATOR, KeySql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.workflows.emitting import EventSql
+from recovery.short_ids import short_id
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
 
@@ -131,7 +132,7 @@ class WebhookSql(Sql):
             self.execute(sa.delete(refusals).where(is_delivery))
         else:
             reason = (
-                f"Its body equals that of task {ack.task_id[:12]}, so it counts as a replay. "
+                f"Its body equals that of task {short_id(ack.task_id)}, so it counts as a replay. "
                 "So would a redelivery: if it is a new event, send its task yourself."
             )
             self.note_refusal(webhook.name, event.delivery_id, reason, unless_stored=True, share=REPLAYS_SHARE)

@@ -21,6 +21,7 @@ from recovery.repositories.sql.tasks.locking import TaskLeases
 from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
+from recovery.short_ids import short_id
 
 CONTINUES: Final = "continues"
 """The checkpoint key that lists the ids of the earlier tasks that a task continues, oldest first."""
@@ -48,7 +49,7 @@ class ContinuationSql(Sql):
         row = self.lookups.existing(latest.task_id)
         _check_done(row)
         # The key runs continuations one at a time, because two agents cannot share a conversation and a worktree.
-        key = row.key or f"continue:{row.task_id[:12]}"
+        key = row.key or f"continue:{short_id(row.task_id)}"
         message = replace(message, queue=row.queue, key=key, priority=row.priority, max_attempts=row.max_attempts)
         message.has_default_attempts = bool(row.has_default_attempts)
         child = make_child(message, row)
@@ -74,7 +75,7 @@ def _check_done(row: StoredTaskRow) -> None:
     if as_task(row).is_question:
         raise WrongState("A question cannot be continued. Continue the task that asked it.")
     if row.state != states.DONE:
-        command = suggested("retry" if row.state in states.TASK_ENDED else "wait", row.task_id[:12])
+        command = suggested("retry" if row.state in states.TASK_ENDED else "wait", short_id(row.task_id))
         raise WrongState(f"Message {name!r} cannot be continued: its task is {row.state}, not done. Run: {command}")
 
 

@@ -22,6 +22,7 @@ from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
 from recovery.repositories.sql.tasks.locking import TaskLeases
 from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
+from recovery.short_ids import short_id
 
 
 class ResolutionSql(Sql):
@@ -51,7 +52,7 @@ class ResolutionSql(Sql):
         if latest.resolved_at is not None and result == (latest.result if latest.state == states.DONE else None):
             return Resolved(latest.task_id, duplicate=True)
         if not has_ended_badly(latest):
-            command = suggested("cancel", latest.task_id[:12])
+            command = suggested("cancel", short_id(latest.task_id))
             remedy = "" if latest.state == states.DONE else f" Cancel it first: {command}"
             message_id = own_message_id(latest.message_id)
             raise WrongState(f"Message {message_id!r} cannot be resolved: its task is {latest.state}.{remedy}")
@@ -64,7 +65,7 @@ class ResolutionSql(Sql):
     def _resolve_call(
         self, call: StoredTaskRow, request: NamedTaskRow, result: str | None, by: str | None, why: str | None
     ) -> Resolved:
-        prefix = request.task_id[:12]
+        prefix = short_id(request.task_id)
         if result is None:
             if self._has_unknown_outcome(call):
                 if call.resolved_at is None:
@@ -74,7 +75,7 @@ class ResolutionSql(Sql):
                 f"A call or question cannot be closed by itself. Close its request: {suggested('resolve', prefix)}"
             )
         if call.max_attempts == QUESTION_ATTEMPTS:
-            command = suggested("show", call.task_id[:12]) if call.ended_at is None else suggested("retry", prefix)
+            command = suggested("show", short_id(call.task_id)) if call.ended_at is None else suggested("retry", prefix)
             raise WrongState(
                 "This call cannot be resolved. Only an answer ends a question, and only an event ends a wait. "
                 f"Run: {command}"

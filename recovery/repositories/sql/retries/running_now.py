@@ -14,6 +14,7 @@ from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import RUN_NOW, JournalEntrySql
 from recovery.repositories.sql.tasks.locking import TaskLeases
 from recovery.repositories.sql.tasks.lookups import LookupSql
+from recovery.short_ids import short_id
 from recovery.storage import topics
 
 
@@ -33,7 +34,7 @@ class RunNowSql(Sql):
         is_sleep = (steps.c.number == row.number, steps.c.step >= 0, steps.c.kind == StepKind.SLEEP.value)
         wake_times = self.execute(sa.select(steps.c.value).where(*is_sleep)).scalars()
         if any(float(wake_at or 0) > row.now for wake_at in wake_times.all()):
-            command = suggested("show", row.task_id[:12])
+            command = suggested("show", short_id(row.task_id))
             raise WrongState(f"The task is in a workflow's sleep, which cannot be shortened. See: {command}")
         self.update(self.tables.tasks, [row], available_at=row.now)
         JournalEntrySql(self.unit).add_action(RUN_NOW, row, name, why and safe_text(why))

@@ -27,6 +27,7 @@ from recovery.repositories.sql.tasks.locking import TaskLeases
 from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
+from recovery.short_ids import short_id
 from recovery.storage.backends.sql import unindexed_number, unindexed_text
 from recovery.storage.clock import NOW
 from recovery.storage.log import warn_once
@@ -141,7 +142,7 @@ class AbandonedSql(Sql):
         message = message_from(row.sender, hook.hook_queue, payload, self.settings, message_id="hook", reply_to=None)
         message_id = hook_message_id(row.task_id, function)
         inherited = {name: getattr(row, name) for name in ("carried", "traceparent", "priority")}
-        inherited["title"] = row.title or f"Hook for task {row.task_id[:12]}"
+        inherited["title"] = row.title or f"Hook for task {short_id(row.task_id)}"
         task_id = canonical.task_id(row.sender, message_id)
         message = replace(message, message_id=message_id, task_id=task_id, **inherited)
         return replace(message, max_attempts=hook.max_attempts, has_default_attempts=False)

@@ -26,6 +26,7 @@ from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.workflows.callers import CallerSql
+from recovery.short_ids import short_id
 
 RETRY_REMARK: Final = "It is a retry of task {task}, which may have had its effect."
 NEVER_BEGAN_REMARK: Final = "It is a retry of task {task}, which never began."
@@ -90,7 +91,7 @@ class ApprovalQuestionSql(Sql):
         record = as_task(task)
         if record.retry_of is not None:
             remark = RETRY_REMARK if self._has_run_before_retry(task) else NEVER_BEGAN_REMARK
-            remarks = [remark.format(task=record.retry_of[:12]), *remarks]
+            remarks = [remark.format(task=short_id(record.retry_of)), *remarks]
         text = question_text(record, remarks)
         message = new_steps.question_message(person, text, [YES, NO], None)
         message = replace(message, title=as_title(text.partition("\n")[0]))
