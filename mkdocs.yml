@@ -53,6 +53,8 @@ nav:
       - Tables: docs/reference/tables.md
       - Contract: docs/reference/contract.md
       - docs/reference/edge-cases.md
+      - docs/reference/agent-protocols.md
+      - docs/reference/fault-tests.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/earlier-releases.md
   - Internals:
