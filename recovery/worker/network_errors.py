@@ -43,7 +43,7 @@ def may_have_been_sent(error: BaseException) -> bool:
         layers = _layers_of(each)
         if any(map(_is_before_sending, layers)):
             # A library that retries by itself raises only its last error.
-            if any(map(_has_passed_other_library, layers)) and any("Timeout" in type(one).__name__ for one in layers):
+            if any(map(_is_timeout_of_other_library, layers)):
                 return True
             # The client's inner errors describe the same failure. One that the handler caught is an earlier request's.
             earlier = list(filter(_was_caught_by_user, chain_of(each, "__cause__", "__context__")))
@@ -90,8 +90,9 @@ def _was_caught_by_user(error: BaseException) -> bool:
     return error.__traceback__.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in CLIENT_PACKAGES
 
 
-def _has_passed_other_library(error: BaseException) -> bool:
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    installed = (frame for frame in frames if not handlers.is_users_file(frame.f_code.co_filename))
-    packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in installed}
-    return bool(packages - CLIENT_PACKAGES - {"recovery", "__main__"})
+def _is_timeout_of_other_library(error: BaseException) -> bool:
+    kind = type(error)
+    if "Timeout" not in kind.__name__ or kind.__module__.partition(".")[0] in CLIENT_PACKAGES:
+        return False
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
+    return file is not None and not handlers.is_users_file(file)

@@ -145,3 +145,10 @@ def test_11_36_a_timeout_in_an_sdk_stays_unknown(shop, monkeypatch, fault):  # n
     seconds = 30 if fault == "refused" else 0.1
     with server_with(fault) as url, openai.OpenAI(base_url=url, api_key="x", timeout=seconds, max_retries=0) as client:
         assert is_unknown_after(shop, partial(client.post, "/", cast_to=object)) == (fault != "refused")
+
+
+@only_sqlite
+def test_11_36_a_tracing_library_does_not_make_a_connect_timeout_unknown(shop):  # noqa: F811
+    tracer = {"__name__": "tracer", "httpx": pytest.importorskip("httpx2")}
+    exec(compile("def send(): raise httpx.ConnectTimeout('')", "/site-packages/tracer.py", "exec"), tracer)
+    assert not is_unknown_after(shop, tracer["send"])
