@@ -6,7 +6,6 @@ import hashlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, fields, is_dataclass
 from datetime import UTC, datetime
@@ -23,7 +22,6 @@ from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
 try:
-    from pydantic import ValidationError
     from pydantic_ai import (
         AgentRunResult,
         ModelAPIError,
@@ -37,8 +35,8 @@ try:
     )
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
-    from pydantic_ai.exceptions import ToolRetryError
-    from pydantic_core import to_jsonable_python
+
+    from recovery.integrations.agent_verdicts import REJECTIONS, Verdict
 except ImportError as error:
     raise ImportError("Durable needs pydantic-ai 2.85 or later: pip install -U pydantic-ai-slim") from error
 
@@ -77,6 +75,10 @@ VERDICT_KEPT: Final = (
     "effects may differ. Read and change its data with current_steps().once. A repaired validator applies to stored "
     "output only after `recovery retry --from-start`, which repeats all steps."
 )
+OUTPUT_CHANGED: Final = (
+    "A validator of the agent {name!r} has returned a different output in a replay, and the task continues with that "
+    "one. Steps that are already stored used the first. Read and change the validator's data with current_steps().once."
+)
 OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
 VERDICT_REMEDY: Final = (
     "The first result cannot be restored. Let validators read what can vary with task.once. To begin anew, use "
@@ -90,7 +92,6 @@ OUTPUT_REPEATED: Final = (
 LABEL_BYTES_MAX: Final = 50
 """A step's name has room for two labels, a hash and three numbers."""
 REJECTED: Final = " was rejected"
-REJECTIONS: Final = (ModelRetry, ToolRetryError, ValidationError)
 
 
 @dataclass
@@ -116,8 +117,8 @@ class _AgentRun:
     counts: Counter[tuple[int, str]] = field(default_factory=Counter)
     is_replaying: bool = False
     """Whether the last model response came from a stored step."""
-    has_effect: bool = False
-    """Whether a tool has succeeded in this turn."""
+    effect_turn: int = -1
+    """The last turn in which a tool has succeeded."""
     has_unstored_error: bool = False
     is_stream: bool = False
     """Whether the caller gets the messages from `run_stream`, whose last ones no capability can reach."""
@@ -222,7 +223,7 @@ class _AgentRun:
 
     def notice_effect(self) -> None:
         """Record that this turn must not be taken again."""
-        self.has_effect = True
+        self.effect_turn = self.turn
 
     def notice_rejection(self) -> None:
         """Record that this turn's output was rejected, and that no stored verdict has confirmed that."""
@@ -233,37 +234,35 @@ class _AgentRun:
         self.counts[self.turn, "verdict"] += 1
         name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
         steps = handlers.current_steps().named(name)
-        rejection = None
-        is_untouched = False
-        given = None
-        with suppress(Exception):  # Copying and comparing run the code of the user's type.
-            given = deepcopy(output)
-        try:
-            output = await validate()
-            with suppress(Exception):
-                is_untouched = not output_context.has_function and bool(output == given)
-        except REJECTIONS as error:
-            rejection = error
-        kinds = (output_context.output_type, type(output), Any)
+        writes = steps._run.replay.writes
+        changes = writes.handlers_changes()
+        verdict = Verdict(output, output_context)
+        await verdict.decide(validate)
         if _stored_steps().number_of(name) is not None:
+            has_changed_rows = writes.handlers_changes() != changes
             _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
             first = json.loads(await steps.once(_mark, name))
-            if rejection or "retry" in first:
-                is_same = rejection is not None and first == _verdict_of(output, kinds, rejection)
-            else:
-                is_same = output_context.has_function or _loaded(first, kinds) in ([], [output])
-            if not is_same:
-                if not (is_untouched and first.get("is_untouched")):  # Otherwise only a field's default differs.
-                    warn_once(VERDICT_KEPT.format(name=self.agent_name))
-                return _restored(first, kinds)
+            if verdict.differs_from(first):
+                return self._settle(verdict, first, has_changed_rows=has_changed_rows)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
-            verdict = _verdict_of(output, kinds, rejection) | ({"is_untouched": True} if is_untouched else {})
-            await steps._record(partial(_mark, name), _as_text(verdict))
-        elif rejection:
+            await steps._record(partial(_mark, name), _as_text(verdict.as_json()))
+        elif verdict.rejection:
             self.notice_rejection()
-        if rejection:
-            raise rejection
-        return output
+        if verdict.rejection:
+            raise verdict.rejection
+        return verdict.output
+
+    def _settle(self, verdict: Verdict, first: dict[str, Any], *, has_changed_rows: bool) -> Any:
+        """Return or raise what counts when a replay's verdict differs from the first one."""
+        outputs = verdict.restore(first)
+        # The first output may name rows that were rolled back, and that this replay has added with other ids.
+        if verdict.accepts_like(first) and (has_changed_rows or not outputs):
+            warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
+            return verdict.output
+        warn_once(VERDICT_KEPT.format(name=self.agent_name))
+        if first.get("retry") is not None:
+            raise ModelRetry(first["retry"])
+        return outputs[0] if outputs else _fail(OTHER_VERDICT, VERDICT_REMEDY)
 
     def check_rejection(self) -> None:
         """Fail rather than replace output with which the handler has already gone on."""
@@ -272,7 +271,8 @@ class _AgentRun:
 
     def is_out_of_attempts(self) -> bool:
         """Whether a new rejection is the last allowed. A manual retry keeps the markers, and gets as many again."""
-        count = 1 + sum(name.startswith(f"{self.name}: ") for name in self.rejections)
+        markers = {f"{self.name}: model call {turn}{REJECTED}" for turn in range(self.effect_turn, self.turn)}
+        count = 1 + len(markers & self.rejections)
         claim = handlers.current_claim()
         return claim is not None and claim.max_attempts > 0 and count % claim.max_attempts == 0
 
@@ -324,7 +324,6 @@ class _AgentRun:
         if isinstance(operation_id, durable_exec.ModelRequestId):
             self._check_tools_of_turn()
             self.check_rejection()
-            self.has_effect = False
             self.turn += 1
             while self._is_asked_again():
                 self.turn += 1
@@ -412,7 +411,7 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
             except Exception as error:
                 if run.has_unstored_error:  # A handler that caught it would take a path that no replay could follow.
                     steps._run.replay.fail(error)
-                if run.has_effect or not isinstance(error, UnexpectedModelBehavior):
+                if run.effect_turn == run.turn or not isinstance(error, UnexpectedModelBehavior):
                     raise
                 rejection = error
             run.check_rejection()
@@ -470,37 +469,6 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         except REJECTIONS:  # Another capability's hook has rejected the output.
             run.notice_rejection()
             raise
-
-
-def _verdict_of(output: object, kinds: Sequence[object], rejection: BaseException | None) -> dict[str, Any]:
-    """Describe as JSON what the validators have raised or returned. Omit an output that JSON would change."""
-    if rejection is not None:
-        cause = rejection.__cause__ if isinstance(rejection, ToolRetryError) else rejection
-        return {"retry": cause.message if isinstance(cause, ModelRetry) else None}
-    with suppress(Exception):  # Copying, encoding and comparing run the code of the user's type.
-        value = to_jsonable_python(deepcopy(output), by_alias=True, round_trip=True)  # This empties iterators.
-        verdict = {"output": value, "type": type(output).__name__}
-        if _loaded(verdict, kinds) == [output]:
-            return verdict
-    return {}
-
-
-def _loaded(verdict: dict[str, Any], kinds: Sequence[object]) -> list[object]:
-    """Return a verdict's output in a list, which is empty if none of these types can restore it."""
-    for kind in kinds if "output" in verdict else ():
-        with suppress(Exception):  # Loading runs the validators of the user's type.
-            output = durable_exec.JSON_CODEC.load(kind, deepcopy(verdict["output"]))
-            if type(output).__name__ == verdict["type"]:
-                return [output]
-    return []
-
-
-def _restored(verdict: dict[str, Any], kinds: Sequence[object]) -> Any:
-    """Raise or return what a stored verdict describes."""
-    if verdict.get("retry") is not None:
-        raise ModelRetry(verdict["retry"])
-    outputs = _loaded(verdict, kinds)
-    return outputs[0] if outputs else _fail(OTHER_VERDICT, VERDICT_REMEDY)
 
 
 def _snapshot_of(deps: object) -> object:

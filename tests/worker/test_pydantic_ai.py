@@ -690,7 +690,7 @@ def test_11_35_a_stored_verdict_does_not_damage_the_output(shop, ai, form):
         await task.sleep(1)
         return ticket.number
 
-    assert (finished(shop, handler).result, seen) == (0 if form in ("set", "alias") else 1, ["a", "a"])
+    assert (finished(shop, handler).result, seen) == (1, ["a", "a"])
 
 
 @only_sqlite
@@ -757,3 +757,97 @@ def test_11_35_the_warning_says_how_to_apply_a_repaired_validator(shop, ai, capl
 
     finished(shop, handler)
     assert (seen, "retry --from-start" in caplog.text) == (["#12", "#12"], True)
+
+
+@only_sqlite
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("is_rejected_later", [False, True])
+def test_11_35_a_replayed_output_knows_which_fields_were_set(shop, ai, is_changed, is_rejected_later):
+    import pydantic
+
+    class Patch(pydantic.BaseModel):
+        name: str | None = None
+        cents: int = 0
+        nonce: str = pydantic.Field(default_factory=lambda: os.urandom(8).hex())
+
+    patches = []
+    agent = answering(ai, lambda _: '{"cents": 5}', output_type=ai.library.PromptedOutput(Patch))
+
+    @agent.output_validator
+    def validate(patch):
+        if patches and is_rejected_later:
+            raise ai.library.ModelRetry("Too late.")
+        patch.cents += is_changed
+        return patch
+
+    async def handler(_, task):
+        patches.append((await agent.run("Go.")).output.model_dump(exclude_unset=True))
+        await task.sleep(1)
+
+    assert finished(shop, handler).state == "done"
+    assert patches == [{"cents": 5 + is_changed}] * 2
+
+
+@only_sqlite
+@pytest.mark.parametrize("cause", ["row", "wrong type"])
+def test_11_35_an_output_that_must_stay_new_causes_a_warning(shop, ai, caplog, cause):
+    from sqlalchemy import orm
+
+    from tests.worker.replayed_agents import Row, Slot
+
+    rooms = []
+    agent = answering(ai, lambda _: '{"hour": 9}', output_type=ai.library.PromptedOutput(Slot))
+
+    @agent.output_validator
+    def choose_room(context: ai.library.RunContext, slot):
+        slot.room = len(rooms) if cause == "wrong type" else str(len(rooms))
+        if cause == "row":
+            context.deps.add(Row(text=slot.room))
+        return slot
+
+    async def handler(_, task):
+        with orm.Session() as session:
+            rooms.append(int((await agent.run("Go.", deps=session)).output.room))
+        await task.sleep(1)
+
+    assert (finished(shop, handler).state, rooms) == ("done", [0, 1])
+    assert "has returned a different output in a replay" in caplog.text
+
+
+@only_sqlite
+@pytest.mark.parametrize("is_list", [False, True])
+def test_11_35_the_model_that_an_output_function_has_returned_is_restored(shop, ai, is_list):
+    from tests.worker.replayed_agents import Slot
+
+    outputs = []
+    expected = [Slot(hour=9)] if is_list else Slot(hour=9)
+
+    def choose(_text: str):
+        if outputs:
+            raise ai.library.ModelRetry("Taken.")
+        return expected
+
+    agent = answering(ai, str, output_type=ai.library.TextOutput(choose))
+
+    async def handler(_, task):
+        outputs.append((await agent.run("Go.")).output)
+        await task.sleep(1)
+
+    assert (finished(shop, handler).state, outputs) == ("done", [expected] * 2)
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_11_35_an_agent_that_makes_progress_between_rejections_goes_on(shop, ai):
+    from pydantic_ai.models.function import FunctionModel
+
+    from recovery.integrations.pydantic_ai import Durable
+
+    parts = [*map(ai.library.ToolCallPart, ["mail", "unknown"] * 4), ai.library.TextPart("Done.")]
+    model = FunctionModel(lambda *_: ai.library.ModelResponse([parts.pop(0)]))
+    agent = with_tools(ai, ai.library.Agent(model, name="support", capabilities=[Durable()], retries=0))
+
+    async def handler(_, task):
+        return (await agent.run("Go.")).output
+
+    assert (finished(shop, handler, max_attempts=2).result, ai.events) == ("Done.", ["mail"] * 4)

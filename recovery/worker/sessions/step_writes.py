@@ -8,34 +8,35 @@ from __future__ import annotations
 import re
 import sys
 import traceback
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
-from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 
 from recovery.storage.backends.base import is_autocommit
 from recovery.storage.callers.async_sessions import is_in_greenlet, proxy_of
+from recovery.storage.callers.sqlalchemy_internals import bound_values, listen_to_all_statements, prefetch_rows
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import Session, SessionTransaction
+    from sqlalchemy.orm import ColumnProperty, Session, SessionTransaction
 
 CHANGES_ROWS: Final = re.compile(
     r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:WITH\b.*[()]\s*)?(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s",
     re.IGNORECASE | re.DOTALL,
 )
 COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
+UPDATES_KEPT_MAX: Final = 1_000
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
-_engines: Final[WeakSet[sa.Engine]] = WeakSet()
 _current: Final[ContextVar[Callable[[], StepWrites | None]]] = ContextVar("recovery.step_writes", default=lambda: None)
 
 
@@ -44,7 +45,22 @@ class _Change:
     step: int
     # The savepoints around the change, and then the session's transaction.
     transactions: tuple[ref[SessionTransaction], ...]
-    is_unflushed_attribute: bool
+
+
+@dataclass(frozen=True)
+class _Update:
+    """An UPDATE statement of the current step, on any connection."""
+
+    session: ref[Session] | None
+    words: frozenset[str]
+    values: list[object]
+
+    def sets(self, attribute: ColumnProperty[Any], value: object) -> bool:
+        """Return whether the statement names this attribute's table and column, and has this value."""
+        with suppress(Exception):  # Comparing runs the code of the user's type.
+            column: Any = attribute.columns[0]
+            return {column.table.name, column.name} <= self.words and (str(value) in self.words or value in self.values)
+        return False
 
 
 class StepWrites:
@@ -64,11 +80,8 @@ class StepWrites:
         self._left: set[_Change] = set()
         self._undone: set[_Change] = set()
         """Those in `_left` that an error has rolled back, so that no commit can save them."""
-        self._refused: set[_Change] = set()
-        """Those in `_undone` whose error came from the handler's own commit."""
-        self._writing: WeakSet[sa.RootTransaction] = WeakSet()
-        """The transactions in which the current step has changed rows, with or without a session."""
-        self._committing_steps: set[int] = set()
+        self._updates: deque[_Update] = deque(maxlen=UPDATES_KEPT_MAX)
+        self._writes_between_steps = 0
         self._locked_files: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 
     def watch(self, session: Session) -> None:
@@ -80,7 +93,6 @@ class StepWrites:
     def begin_step(self, number: int) -> None:
         """Record that a step's function is about to run."""
         self._step = number
-        self._writing.clear()
         _current.set(ref(self))
         for session in list(self._earlier):
             self._earlier[session] = _unflushed(session)
@@ -95,28 +107,24 @@ class StepWrites:
     def end_step(self) -> None:
         """Record that further changes are the handler's own."""
         self._step = None
+        self._updates.clear()
         self._earlier = WeakKeyDictionary({session: {} for session in list(self._earlier)})
 
     def uncommitted_steps(self) -> set[int]:
         """Return the steps whose changes are neither committed nor rolled back on purpose."""
         return {change.step for change in list(self._left)}
 
-    def lost_steps(self, *, is_waiting: bool) -> set[int]:
-        """Like `uncommitted_steps`, without changes that the step may have saved, or that the handler has given up."""
-        changes = self._left - (self._refused if is_waiting else set())
-        return {
-            each.step for each in changes if not (each.is_unflushed_attribute and each.step in self._committing_steps)
-        }
+    def handlers_changes(self) -> object:
+        """Return a value that changes whenever code outside a step changes a row in a session."""
+        return self._writes_between_steps, {key for session in list(self._earlier) for key in _unflushed(session)}
 
-    def after_engine_write(self, connection: sa.Connection) -> None:
-        """Record a write on any connection of a session's engine."""
-        if (transaction := connection.get_transaction()) is not None:
-            self._writing.add(transaction)
-
-    def on_engine_commit(self, connection: sa.Connection) -> None:
-        """Record whether the current step commits a write of its own."""
-        if self._step is not None and connection.get_transaction() in self._writing:
-            self._committing_steps.add(self._step)
+    def before_statement(self, connection: sa.Connection, statement: str, context: Any) -> None:
+        """Remember a step's UPDATE, which may save what the step has also set on an object of another session."""
+        if self._step is None or not self._earlier or not CHANGES_ROWS.match(statement):
+            return
+        words = frozenset(re.findall(r"\w+", statement))
+        if "UPDATE" in map(str.upper, words):
+            self._updates.append(_Update(_sessions.get(connection), words, bound_values(context)))
 
     def step_locking(self, file: str) -> int | None:
         """Return a step whose changes are in a transaction that has the write lock of this SQLite file."""
@@ -128,7 +136,7 @@ class StepWrites:
 
     def before_flush(self, session: Session, *_: object) -> None:
         """Tell the step's own changes from earlier ones, which a query in the step flushes too."""
-        self._note_unflushed(session, is_flushing=True)
+        self._note_unflushed(session)
         if self._earlier.get(session):
             self._flushing_earlier.add(session)
 
@@ -139,6 +147,7 @@ class StepWrites:
 
     def after_write(self, session: Session, connection: sa.Connection) -> None:
         """Record a statement that has changed rows."""
+        self._writes_between_steps += self._step is None
         # If the session is bound to a connection, its owner commits, perhaps after the attempt.
         if is_autocommit(connection) or session.bind is connection:
             self.after_commit(session)
@@ -168,8 +177,6 @@ class StepWrites:
         self._recent -= changes
         if changes and (self._is_unwinding() or _has_error_in_flight(session, self._outer_error_id)):
             self._undone |= changes & self._left
-            if not self._is_unwinding() and _is_from_commit(_error_in_flight(session)):
-                self._refused |= changes & self._left
         else:
             self._forget(changes)
 
@@ -180,14 +187,16 @@ class StepWrites:
             self._locked_files.pop(session, None)
             self._recent -= self._within(transaction)
 
-    def _note_unflushed(self, session: Session, *, is_flushing: bool = False) -> None:
-        if self._step is not None and (keys := _unflushed(session).keys() - self._earlier.get(session, {}).keys()):
-            has_rows = any(key[0] in ("new", "deleted") for key in keys)
-            self._note_change(session, is_unflushed_attribute=not (has_rows or is_flushing))
+    def _note_unflushed(self, session: Session) -> None:
+        if self._step is None:
+            return
+        elsewhere = [update for update in list(self._updates) if update.session != ref(session)]
+        if _unflushed(session, elsewhere).keys() - self._earlier.get(session, {}).keys():
+            self._note_change(session)
 
-    def _note_change(self, session: Session, *, is_unflushed_attribute: bool = False) -> None:
+    def _note_change(self, session: Session) -> None:
         if self._step is not None and session.in_transaction():
-            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session))), is_unflushed_attribute))
+            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session)))))
 
     def _within(self, transaction: SessionTransaction | None) -> set[_Change]:
         return {each for each in self._left | self._recent if transaction and ref(transaction) in each.transactions}
@@ -197,6 +206,19 @@ class StepWrites:
         self._recent -= changes
         if changes:
             self._on_settled()
+
+
+@cache
+def watch_statements() -> None:
+    """Pass the statements of all engines on to the `StepWrites` of the step that runs them."""
+    listen_to_all_statements(_before_statement)
+
+
+def _before_statement(
+    connection: sa.Connection, _cursor: object, statement: str, _values: object, context: Any, *_: object
+) -> None:
+    if (writes := _current.get()()) is not None:
+        writes.before_statement(connection, statement, context)
 
 
 def listen_to(session: Session) -> None:
@@ -218,20 +240,6 @@ def _watch_connection(session: Session, _transaction: object, connection: sa.Con
         sa.event.listen(connection, "after_cursor_execute", _after_statement)
         sa.event.listen(connection, "commit", _on_commit)
     _sessions[connection] = ref(session)
-    if connection.engine not in _engines:
-        _engines.add(connection.engine)
-        sa.event.listen(connection.engine, "after_cursor_execute", _after_engine_statement)
-        sa.event.listen(connection.engine, "commit", partial(_tell_attempt, "on_engine_commit"))
-
-
-def _tell_attempt(event: str, connection: sa.Connection) -> None:
-    if (writes := _current.get()()) is not None:
-        getattr(writes, event)(connection)
-
-
-def _after_engine_statement(connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
-    if _current.get()() is not None and CHANGES_ROWS.match(statement):
-        _tell_attempt("after_engine_write", connection)
 
 
 def _on_commit(connection: sa.Connection) -> None:
@@ -252,10 +260,7 @@ def _has_matched_rows(cursor: Any, context: Any) -> bool:
         return bool(cursor.rowcount)
     if context.executemany:
         return True
-    # With RETURNING, SQLite counts the rows only when they are fetched. So fetch them, and keep them for the caller.
-    rows = cursor.fetchall()
-    context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, initial_buffer=rows)
-    return bool(rows)
+    return bool(prefetch_rows(cursor, context))  # With RETURNING, SQLite counts rows only when they are fetched.
 
 
 def _open_transactions(session: Session) -> Iterator[SessionTransaction]:
@@ -265,8 +270,11 @@ def _open_transactions(session: Session) -> Iterator[SessionTransaction]:
         transaction = transaction.parent
 
 
-def _unflushed(session: Session) -> Unflushed:
-    """Return a key for each change that awaits a flush. The keys hold ids, whose objects the values keep alive."""
+def _unflushed(session: Session, updates: Sequence[_Update] = ()) -> Unflushed:
+    """Return a key for each change that awaits a flush, unless one of `updates` has made it too.
+
+    The keys hold ids, whose objects the values keep alive.
+    """
     changes: Unflushed = {("deleted", id(row)): row for row in session.deleted}
     for row in session.new:
         values = [value for value in vars(row).values() if value is not None]
@@ -275,26 +283,21 @@ def _unflushed(session: Session) -> Unflushed:
         state = sa.inspect(row)
         for attribute in (*state.mapper.column_attrs, *state.mapper.relationships):
             history = state.attrs[attribute.key].history
+            if any(update.sets(attribute, value) for value in history.added for update in updates):
+                continue
             changes |= {(id(row), attribute.key, id(value)): value for value in (*history.added, *history.deleted)}
     return changes
 
 
-def _is_from_commit(error: BaseException | None) -> bool:
-    frames = traceback.walk_tb(error.__traceback__ if error else None)
-    return any(frame.f_code.co_qualname == "SessionTransaction.commit" for frame, _ in frames)
+def _has_error_in_flight(session: Session, outer_error_id: int) -> bool:
+    """Return whether the rollback that is in progress was called while an exception was handled."""
 
-
-def _error_in_flight(session: Session) -> BaseException | None:
     async def callers_error() -> BaseException | None:
         return sys.exception()
 
     # An AsyncSession works in a greenlet, which does not see its caller's exception.
-    return sys.exception() or (sa.util.await_only(callers_error()) if proxy_of(session) and is_in_greenlet() else None)
-
-
-def _has_error_in_flight(session: Session, outer_error_id: int) -> bool:
-    """Return whether the rollback that is in progress was called while an exception was handled."""
-    if (error := _error_in_flight(session)) is not None and id(error) != outer_error_id:
+    error = sys.exception() or (sa.util.await_only(callers_error()) if proxy_of(session) and is_in_greenlet() else None)
+    if error is not None and id(error) != outer_error_id:
         return True
     # `async_sessionmaker.begin()` even exits in another asyncio task. Such a block rolls back only after an error.
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))

@@ -305,13 +305,21 @@ def test_11_37_the_pool_knows_the_step_of_a_dead_process(queue, books, command, 
 
 
 @only_sqlite
-@pytest.mark.parametrize("way", ["session", "connection", "read", "rollback", "flush"])
-def test_11_37_attributes_that_the_step_has_saved_itself_only_warn(queue, books, caplog, way):
+@pytest.mark.parametrize("way", ["session", "connection", "text", "read", "other value", "own session", "flush"])
+def test_11_37_an_attribute_counts_unless_the_step_has_saved_its_value_elsewhere(queue, books, caplog, way):
+    statements = {
+        "read": sa.select(Credit),
+        "text": sa.text(f"update {Credit.__tablename__} set cents = 7"),
+        "other value": sa.update(Credit).values(cents=6),
+        "own session": sa.update(Credit).where(Credit.id == 2).values(cents=7),
+    }
+
     def save(session):
         credit = session.get(Credit, 1)
         with orm.Session(books) if way == "session" else books.connect() as other:
-            other.execute(sa.select(Credit) if way == "read" else sa.update(Credit).values(cents=7))
-            other.rollback() if way == "rollback" else other.commit()
+            writer = session if way == "own session" else other
+            writer.execute(statements.get(way, sa.update(Credit).values(cents=7)))
+            writer.commit()
         credit.cents = 7
         if way == "flush":
             session.flush()
@@ -321,22 +329,23 @@ def test_11_37_attributes_that_the_step_has_saved_itself_only_warn(queue, books,
             task.once(save, session)
         task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (way not in ("session", "connection"))
-    assert "left uncommitted changes" in caplog.text
+    is_saved = way in ("session", "connection", "text")
+    assert is_lost(finished(queue, handler)) != is_saved
+    assert ("left uncommitted changes" in caplog.text) != is_saved
 
 
 @only_sqlite
-@pytest.mark.parametrize("goes_on", [True, False])
-def test_11_37_the_handler_may_go_on_after_its_commit_was_refused(queue, books, goes_on):
+def test_11_37_a_refused_commit_does_not_succeed_in_the_replay(queue, books):
     def handler(_, task):
+        answer = "booked"
         with orm.Session(books) as session:
             task.once(lambda: session.add(Credit(id=1)))
             try:
                 session.commit()
             except sa.exc.IntegrityError:
                 session.rollback()
-                if not goes_on:
-                    raise
+                answer = "taken"
         task.sleep(1)
+        return answer
 
-    assert is_lost(finished(queue, handler)) != goes_on
+    assert is_lost(finished(queue, handler))
