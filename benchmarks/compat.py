@@ -1,4 +1,4 @@
-"""The scenarios and options of `recovery bench` in release 905cba8."""
+"""The scenarios and options of `recovery bench` in the first release."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`recovery bench report`: one report from the JSON files of several runs, also those of release 905cba8."""
+"""`recovery bench report`: one report from the JSON files of several runs, also those of the first release."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _read(file: Path) -> tuple[str, list[Point]]:
     """The conditions of a run, and its points with the name of their scenario."""
     try:
         document = json.loads(file.read_text(encoding="utf-8"))
-        if isinstance(document, list):  # A run of 905cba8 that was broken off.
+        if isinstance(document, list):  # A run of the first release that was broken off.
             document = {"points": document}
         if "lines" in document:  # Its comparison with other queues.
             document = {"scenario": "peers", "points": [line | line["medians"] for line in document["lines"]]}

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import recovery
 from recovery import Misconfigured
+from recovery.compat.releases import RELEASES
 
 from ..harness import conda
 from ..harness.databases import Database
@@ -220,19 +221,21 @@ def _install_once(peer: Peer, contents: Sequence[str], commands: Iterable[list[s
 
 @contextlib.contextmanager
 def earlier_release(name: str) -> Iterator[Release]:
-    """The sources in a folder, or those of a revision of the git repository here. Raises Misconfigured."""
+    """The sources in a folder, or those of a version or a revision in the git repository here. Raises Misconfigured."""
     with tempfile.TemporaryDirectory(prefix="recovery-earlier-") as unpacked:
         if Path(name).is_dir():
             release = Release(Path(name).resolve().name, Path(name).resolve())
         else:
             release = Release(name, Path(unpacked))
+            revision = RELEASES[name].commit if name in RELEASES else name
             with contextlib.suppress(OSError, subprocess.CalledProcessError):
-                command = ["git", "archive", "--format=zip", "--end-of-options", name]
+                command = ["git", "archive", "--format=zip", "--end-of-options", revision]
                 archive = subprocess.run(command, capture_output=True, check=True).stdout
                 zipfile.ZipFile(io.BytesIO(archive)).extractall(unpacked)
         if not (release.folder / "recovery" / "__init__.py").is_file():
             raise Misconfigured(
                 f"--earlier: {name!r} has no package `recovery`. "
-                "Name the folder of a checkout, or run this at the top of one and name a git revision."
+                "Name the folder of a checkout, or run this at the top of a clone with its full history "
+                f"and name a git revision or a version: {', '.join(RELEASES)}."
             )
         yield release

@@ -1,4 +1,4 @@
-"""Support for dataclass fields of the first release (905cba8) that were later renamed.
+"""Support for dataclass fields of the first release that were later renamed.
 
 The old fields remain on the dataclasses, but are left out of the service's JSON.
 """

@@ -1,4 +1,4 @@
-"""The names that the module `recovery.listing` of release 2c0ea14 had, and that today's code does not need."""
+"""The names that `recovery.listing` of release 0.1.0 (schema 0001) had, and that today's code does not need."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deprecated queue methods of the first release (905cba8). Each one emits a warning that names its replacement."""
+"""Deprecated queue methods of the first release. Each one emits a warning that names its replacement."""
 
 from __future__ import annotations
 

@@ -12,6 +12,9 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, Final
 
+from recovery.compat.releases import FIRST_RELEASE, RELEASES
+
+_FIRST_COMMIT: Final = RELEASES[FIRST_RELEASE].commit
 MOVED: Final = {
     "recovery.agents.acp": "recovery.agents.coding.acp",
     "recovery.agents.acp_client": "recovery.agents.coding.acp_client",
@@ -220,9 +223,10 @@ MOVED: Final = {
     "recovery.storage.backends.sqlite_notices": "recovery.storage.backends.sqlite.backend",
     "recovery.storage.backends.sqlite_write_lock": "recovery.storage.backends.sqlite.write_lock",
     "recovery.storage.execution_options": "recovery.storage.callers.execution_options",
-    "recovery.storage.release_905cba8": "recovery.storage.upgrades.release_905cba8",
+    f"recovery.storage.release_{_FIRST_COMMIT}": "recovery.storage.upgrades.first_release",
     "recovery.storage.sessions": "recovery.storage.callers.orm_sessions",
     "recovery.storage.sqlalchemy_internals": "recovery.storage.callers.sqlalchemy_internals",
+    f"recovery.storage.upgrades.release_{_FIRST_COMMIT}": "recovery.storage.upgrades.first_release",
     "recovery.task_session": "recovery.app.session_sends",
     "recovery.telemetry": "recovery.worker.telemetry",
     "recovery.transactions": "recovery.storage.transactions",

@@ -1,4 +1,4 @@
-"""The deprecated `queue.session()` of the first release (905cba8).
+"""The deprecated `queue.session()` of the first release.
 
 Programs now call the same methods directly on the queue, which takes a pooled connection for each call.
 """

@@ -1,4 +1,4 @@
-"""Deprecated settings and transaction types of the first release (905cba8)."""
+"""Deprecated settings and transaction types of the first release."""
 
 from __future__ import annotations
 

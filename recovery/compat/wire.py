@@ -1,6 +1,6 @@
 """Converts HTTP requests and responses for clients and services of earlier releases.
 
-Version 1 of the protocol (release 2c0ea14) cannot handle unknown fields: its client fails, and its service ignores
+Protocol 1, of release 0.1.0 (schema 0001), cannot handle unknown fields: its client fails, and its service ignores
 them. This module lists the routes and fields of that version, so that newer code can send only those.
 """
 
@@ -25,7 +25,7 @@ def _shape(names: str, **nested: Shape) -> Shape:
     return dict.fromkeys(names.split()) | nested
 
 
-# These shapes describe release 2c0ea14, so never add fields to them.
+# These shapes describe release 0.1.0 (schema 0001), so never add fields to them.
 _TASK: Final = _shape(
     "task sender message_id fingerprint queue priority state payload result reason deadline hops max_attempts attempts "
     "fence available_at owner lease_until last_error received_at ended_at reply_to retry_of retried_as parent root"
@@ -61,11 +61,11 @@ V1_ROUTES: Final[Mapping[str, tuple[str, Shape]]] = {
     "POST /claims/fail": ("claim reason retryable", _shape("state")),
     "POST /claims/release": ("claim began", _shape("state")),
 }
-"""The routes of protocol 1 (release 2c0ea14), each with the input names it accepted and the shape of its response."""
+"""The routes of protocol 1, each with the input names it accepted and the shape of its response."""
 
 
 def is_v1_client(headers: Mapping[str, str]) -> bool:
-    """Guess from a request's headers whether the client uses protocol 1 (release 2c0ea14).
+    """Guess from a request's headers whether the client uses protocol 1.
 
     Such a client fails if a response has fields that it does not know.
     """
@@ -90,7 +90,7 @@ def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str |
 
 
 def without_traces(body: Any) -> Any:
-    """Remove the `traceparent` fields from an HTTP request body, for an old service (protocol 1, release 2c0ea14).
+    """Remove the `traceparent` fields from an HTTP request body, for an old service (protocol 1).
 
     That service does not support tracing. The user did not ask for these fields, so they must not make a call fail.
     """
@@ -117,7 +117,7 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Simplify a worker's report on a task, so that an HTTP service of release 0.2.0 (97fd088) accepts it.
+    """Simplify a worker's report on a task, so that an HTTP service of release 0.2.0 accepts it.
 
     Newer details about workflow steps, such as the `is_cleanup` flag, are dropped or replaced by an older equivalent.
     """
@@ -131,7 +131,7 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Simplify a worker's report on a task, so that an HTTP service of release 688dd75 accepts it.
+    """Simplify a worker's report on a task, so that an HTTP service of release 0.1.0 (schema 0011) accepts it.
 
     That release cannot store a workflow step's arguments, or notes such as "step 3 was renamed", so both are dropped.
     """

@@ -1,4 +1,4 @@
-"""Methods and attributes that `Worker` and `Loop` exposed up to release 688dd75, kept for backward compatibility."""
+"""Methods and attributes that `Worker` and `Loop` exposed up to release 0.1.0 (schema 0011)."""
 
 from __future__ import annotations
 

@@ -174,7 +174,7 @@ def test_9_13_sql_creates_the_schema_and_goes_on_outside_of_it(empty_url, tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", samples.REVISIONS)
+@pytest.mark.parametrize("release", samples.OLDEST)
 def test_9_13_the_tables_of_a_release_join_the_history(empty_url, tmp_path, release):
     told = samples.load(release, empty_url)
     application = Application(tmp_path, plain_engine(empty_url), alembic_autogenerate)

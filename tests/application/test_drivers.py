@@ -121,7 +121,7 @@ def test_10_1_a_locked_key_is_passed_over_on_each_driver(database_url, engine, c
 @pytest.mark.slow
 @each_driver
 def test_9_1_each_driver_names_the_view_that_is_in_the_way(empty_url, driver):
-    samples.load("905cba8", empty_url)
+    samples.load("0.1.0-schema-0002", empty_url)
     samples.run_script(empty_url, "CREATE VIEW backlog AS SELECT task_id FROM tasks")
     with pytest.raises(Misconfigured, match="view backlog"):
         on_connection(empty_url, driver, migrate)

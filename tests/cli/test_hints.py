@@ -10,7 +10,7 @@ from tests.upgrade import samples
 
 @pytest.mark.slow
 @on_sqlite
-@pytest.mark.parametrize("release", ["905cba8", "2c0ea14"])
+@pytest.mark.parametrize("release", samples.OLDEST)
 def test_a_backup_before_the_upgrade(command, empty_url, release):
     """The new command copies an old database, and the copy has all tasks."""
     facts = samples.load(release, empty_url)

@@ -14,6 +14,7 @@ from sqlalchemy.orm import sessionmaker
 
 import recovery
 from recovery import App, Misconfigured, Queue, Receiver, StatementFailed, migrate, move
+from recovery.compat.releases import releases_since
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.storage.log import warn_once
 from recovery.storage.migrate import downgrade
@@ -274,7 +275,7 @@ def test_9_26_two_moves_race_with_senders(new_database, rounds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["this", "2fe399a", "97fd088"])
+@pytest.mark.parametrize("release", ["this", *releases_since("0.7.0"), "0.2.0"])
 def test_9_27_a_forgotten_sender_and_worker_fail_visibly(
     source, database_url, target_url, tmp_path, monkeypatch, request, release
 ):

@@ -9,6 +9,7 @@ import sqlalchemy as sa
 
 import recovery
 from recovery import App, Busy, ManualClock, Message, Misconfigured, Queue, Receiver, SchemaMismatch, migrate, move
+from recovery.compat.releases import LAST_RELEASE, releases_since
 from recovery.storage.log import warn_once
 from recovery.storage.migrate import downgrade
 from recovery.storage.schema import tables
@@ -20,10 +21,10 @@ from tests.proof.doc_blocks import run
 from tests.upgrade import samples
 from tests.upgrade.catalogs import catalog_of
 
-RELEASES = sorted({file.stem for file in samples.FOLDER.glob("*.db")} - {"905cba8", "2fe399a"})
+OLDER = [pytest.param(release, marks=pytest.mark.slow) for release in releases_since("0.1.0-schema-0001")[:-1]]
 
 
-@pytest.mark.parametrize("release", ["2fe399a", *(pytest.param(name, marks=pytest.mark.slow) for name in RELEASES)])
+@pytest.mark.parametrize("release", [LAST_RELEASE, *OLDER])
 def test_9_25_a_sample_has_the_same_rows_there_and_back(release, new_database, new_migrated, target_url):
     source, back = new_database(), new_database()
     told = samples.load(release, source)

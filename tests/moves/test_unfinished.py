@@ -73,7 +73,7 @@ def test_9_26_each_release_finishes_the_move_of_the_other(database_url, target_u
     def move_with_0_8_0(until):
         return subprocess.call([sys.executable, "-c", MOVE_UNTIL, database_url, target_url, until], cwd=tmp_path)
 
-    unpack_release("22d55e0", tmp_path)
+    unpack_release("0.8.0", tmp_path)
     with Queue.open(database_url, principal="me") as source:
         source.send("default", {"order": 7})
     if begun_by == "0.8.0":

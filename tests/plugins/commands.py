@@ -23,6 +23,7 @@ import pytest
 
 from recovery import AuthContext, Counts, Envelope, Queue
 from recovery.cli.app import main
+from recovery.compat.releases import RELEASES
 from tests.plugins import fork_server
 from tests.plugins.windows import IS_WINDOWS
 
@@ -161,11 +162,11 @@ def line(message_id: str, **changes: Any) -> str:
     return json.dumps({"message_id": message_id, "deadline": 4e9, "payload": {"n": 1}, **changes})
 
 
-def unpack_release(commit: str, folder: Path) -> None:
+def unpack_release(version: str, folder: Path) -> None:
     """Put the code of an earlier release into a folder. Commands started there then run that release."""
     if IS_WINDOWS:
         pytest.skip("Releases before 0.8.0 do not run on Windows.")
-    archive = subprocess.check_output(["git", "archive", commit, "recovery", "migrations"], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", RELEASES[version].commit, "recovery", "migrations"], cwd=ROOT)
     subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
 
 

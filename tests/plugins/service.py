@@ -106,7 +106,7 @@ class Visitor:
 
 
 def older(app):
-    """Answer everybody as the client of 2c0ea14 is answered."""
+    """Answer everybody as the client of 0.1.0 (schema 0001) is answered."""
 
     async def wrapped(scope, receive, send):
         kept = [header for header in scope.get("headers", ()) if header[0] not in (b"recovery-protocol", b"user-agent")]

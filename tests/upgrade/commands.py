@@ -1,4 +1,4 @@
-"""Other commands that the upgrade tests run: Alembic, and `recovery` of release 97fd088."""
+"""Other commands that the upgrade tests run: Alembic, and `recovery` of release 0.2.0."""
 
 import os
 import subprocess
@@ -31,8 +31,8 @@ def handler(payload, task):
 
 @pytest.fixture
 def released(tmp_path, empty_url):
-    """The command of 97fd088 on today's tables."""
-    unpack_release("97fd088", tmp_path)
+    """The command of 0.2.0 on today's tables."""
+    unpack_release("0.2.0", tmp_path)
     (tmp_path / "firm.py").write_text(FIRM)
     migrate(empty_url)
     command = Command(tmp_path, empty_url)

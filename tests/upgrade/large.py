@@ -1,7 +1,7 @@
 """Measure `recovery migrate` on a large database.
 
-The upgrade from release 905cba8 copies every task, so its time and peak memory are measured. For later releases, whose
-programs keep running, the measurement is how long a writer has to wait.
+The upgrade from the first release copies every task, so its time and peak memory are measured. For later releases,
+whose programs keep running, the measurement is how long a writer has to wait.
 """
 
 from __future__ import annotations
@@ -17,17 +17,19 @@ from contextlib import closing
 import sqlalchemy as sa
 
 from recovery import Queue, migrate, open_engine
+from recovery.compat.releases import FIRST_RELEASE, RELEASES, releases_since
 from recovery.storage.migrate import downgrade
+from recovery.storage.schema import VERSION
 from tests.plugins.pg_server import start_server
 from tests.upgrade import samples
 
-RELEASES = {"0.5.0": "0024", "0.4.0": "0023", "0.3.0": "0022", "0.2.0": "0016"}
+MEASURED = [version for version in reversed(releases_since("0.2.0")) if RELEASES[version].revision != VERSION]
 WRITE = sa.text("UPDATE tasks SET fence = fence WHERE number = 1")
 
 
 def measure(url, count):
     """Fill an empty database, upgrade it, and print a line."""
-    before = samples.load("905cba8", url)["counts"]["received"]
+    before = samples.load(FIRST_RELEASE, url)["counts"]["received"]
     sys.stderr.write(f"Storing {count:,} tasks.\n")
     with ProcessPoolExecutor(1) as pool:  # On Linux, a child inherits the peak memory of its parent.
         pool.submit(samples.grow, url, count).result()
@@ -43,8 +45,8 @@ def measure(url, count):
         assert queue.counts().received == before + count
     mebibytes = usage.ru_maxrss / (2**20 if sys.platform == "darwin" else 2**10)
     sys.stdout.write(f"{url.partition(':')[0]}: {count:,} tasks in {seconds:.1f} s, with {mebibytes:.0f} MiB\n")
-    for release, revision in RELEASES.items():
-        downgrade(url, revision, discard=True)
+    for release in MEASURED:
+        downgrade(url, RELEASES[release].revision, discard=True)
         sys.stdout.write(f"  from {release}, a writer waits {longest_wait_during_upgrade(url):.1f} s\n")
         sys.stdout.flush()
 

@@ -13,12 +13,14 @@ DOCUMENTED = (
     "recovery",
     "recovery.agents.command",
     "recovery.handlers",
+    "recovery.integrations.pydantic_ai",
     "recovery.remote.webhooks",
     "recovery.testing",
     "recovery.testing.fixtures",
     "recovery.testing.recording",
     "recovery.worker",
 )
+WINDOWS_ONLY = "recovery.system.windows"
 
 
 def defined_names(file):
@@ -32,7 +34,7 @@ def offered_names(folder):
     """Yield the path of each module with each name that it defines or exports, and the object."""
     for file in sorted((folder / "recovery").rglob("*.py")):
         path = ".".join(file.relative_to(folder).with_suffix("").parts).removesuffix(".__init__")
-        if not path.endswith("__main__"):
+        if not path.endswith("__main__") and not path.startswith(WINDOWS_ONLY):
             module = importlib.import_module(path)
             for name in {*defined_names(file), *getattr(module, "__all__", ())}:
                 if not name.startswith("_") and hasattr(module, name):

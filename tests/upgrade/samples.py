@@ -16,10 +16,12 @@ from pathlib import Path
 import sqlalchemy as sa
 
 from recovery import ManualClock, Queue
+from recovery.compat.releases import FIRST_RELEASE, RELEASES
 from tests.plugins.pg_server import connect
 
 FOLDER = Path(__file__).parent / "released"
-REVISIONS = {"905cba8": "0002", "2c0ea14": "0001"}
+OLDEST = list(RELEASES)[:2]
+"""The release whose tables are converted, and the one whose tables go through every later revision."""
 WRITTEN_AT = 1_790_000_002.0
 TABLE = re.compile(
     r"(?<![a-z])(?=inbox|tasks|outbox|journal|receipts|effects|fence_floor|checkpoints|pauses|tokens|workers"
@@ -59,7 +61,7 @@ def run_script(url, script):
 
 
 def grow(url, count):
-    """Add copies of the first task to the sample of 905cba8: done, with a delivered reply, its receipt and history."""
+    """Add copies of a done task to the first release's sample, each with a delivered reply, a receipt and history."""
     is_sqlite = url.startswith("sqlite")
     task_id = "lower(hex(randomblob(32)))" if is_sqlite else "md5('a' || n) || md5('b' || n)"
     first = "task_id = (SELECT task_id FROM tasks WHERE arrival = 1)"
@@ -96,7 +98,7 @@ def check_rows(queue, release, told):
     for old in told["tasks"] + told["replies"]:
         new = asdict(replies[old["reply_id"]] if "reply_id" in old else queue.task(old["task_id"]))
         expected = {name: old[name] for name in old.keys() & new.keys()}
-        if release == "905cba8":
+        if release == FIRST_RELEASE:
             expected["owner"] = old["last_owner"]
             if "reply_id" not in old:
                 expected |= {name: json.loads(old[name] or "null") for name in ("payload", "result")}

@@ -11,6 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from recovery import Misconfigured, Queue, migrate
+from recovery.compat.releases import FIRST_RELEASE
 from recovery.storage.migrate import migration_sql
 from recovery.storage.schema import VERSION
 from tests.plugins.commands import Command
@@ -83,7 +84,7 @@ def test_9_1_in_memory(backend):
 )
 def test_9_1_under_asyncio(empty_url, driver):
     """This is how Alembic's template for asyncio runs revisions."""
-    told = samples.load("2c0ea14", empty_url)
+    told = samples.load("0.1.0-schema-0001", empty_url)
 
     async def upgrade():
         engine = create_async_engine(sa.make_url(empty_url).set(drivername=driver))
@@ -93,13 +94,13 @@ def test_9_1_under_asyncio(empty_url, driver):
 
     asyncio.run(upgrade())
     with opened(empty_url) as queue:
-        check_rows(queue, "2c0ea14", told)
+        check_rows(queue, "0.1.0-schema-0001", told)
 
 
 @pytest.mark.slow
 def test_9_1_the_callers_settings_stay(backend, empty_url):
-    """The conversion of 905cba8 changes the most."""
-    told = samples.load("905cba8", empty_url)
+    """The conversion of the first release changes the most."""
+    told = samples.load(FIRST_RELEASE, empty_url)
     own, queries = {
         "sqlite": ("PRAGMA legacy_alter_table = ON", ["PRAGMA legacy_alter_table", "PRAGMA cache_size"]),
         "postgresql": ("SET LOCAL lock_timeout = '77s'", ["SELECT name, setting FROM pg_settings WHERE name !~ '[.]'"]),
@@ -110,13 +111,13 @@ def test_9_1_the_callers_settings_stay(backend, empty_url):
         migrate(connection)
         assert [connection.exec_driver_sql(query).all() for query in queries] == before
     with opened(empty_url) as queue:
-        check_rows(queue, "905cba8", told)
+        check_rows(queue, FIRST_RELEASE, told)
 
 
 @only_sqlite
 def test_9_1_enforced_foreign_keys_delete_no_rows(empty_url):
     """Revision 0007 replaces the table `tasks`."""
-    samples.load("2c0ea14", empty_url)
+    samples.load("0.1.0-schema-0001", empty_url)
     samples.run_script(empty_url, "CREATE TABLE audit (task REFERENCES tasks ON DELETE CASCADE)")
     with plain_engine(empty_url).connect() as connection:
         connection.exec_driver_sql("PRAGMA foreign_keys = ON")
@@ -151,7 +152,7 @@ def test_9_1_a_schema(backend, empty_url, tmp_path, way):
 
 @pytest.mark.slow
 @only_postgresql
-@pytest.mark.parametrize("release", samples.REVISIONS)
+@pytest.mark.parametrize("release", samples.OLDEST)
 def test_9_1_an_upgrade_in_a_schema(empty_url, release, monkeypatch):
     told = samples.load(release, empty_url)
     samples.run_script(empty_url, "ALTER SCHEMA public RENAME TO jobs; CREATE SCHEMA public")

@@ -10,6 +10,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Misconfigured, Queue, alembic_downgrade, alembic_upgrade, migrate
+from recovery.compat.releases import RELEASES, releases_since
 from recovery.storage.migrate import downgrade, downgrade_sql, migration_sql
 from recovery.storage.schema import VERSION
 from tests.plugins.commands import PATIENCE_SECONDS
@@ -20,16 +21,6 @@ from tests.upgrade import samples
 from tests.upgrade.catalogs import catalog_of
 from tests.upgrade.engines import in_revision, plain_engine, table_names
 from tests.upgrade.test_traffic import wait_for_waiters
-
-RELEASES = {
-    "2c0ea14": "0001",
-    "688dd75": "0011",
-    "97fd088": "0016",
-    "97339b4": "0022",
-    "9c4868f": "0023",
-    "f020d79": "0024",
-    "168c4cd": "0025",
-}
 
 
 @pytest.fixture
@@ -81,12 +72,12 @@ def test_9_24_tables_of_the_same_name_in_another_schema_stay(database_url):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", releases_since("0.1.0-schema-0001"))
 def test_9_24_a_sample_returns_to_its_own_revision(empty_url, release):
     samples.load(release, empty_url)
     before = rows_of(empty_url)
     migrate(empty_url)
-    downgrade(empty_url, RELEASES[release])
+    downgrade(empty_url, RELEASES[release].revision)
     assert rows_of(empty_url) == before
 
 

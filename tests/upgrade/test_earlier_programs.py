@@ -1,7 +1,7 @@
 """Programs that were right on a release still are.
 
-Each folder of `earlier_programs` is named after a release's commit. Its programs use only the public API, and must pass
-both on that release and on today's code. A name that ends in `_postgresql` needs that database.
+Each folder of `earlier_programs` is named after a release's version. Its programs use only the public API, and must
+pass both on that release and on today's code. A name that ends in `_postgresql` needs that database.
 """
 
 import os

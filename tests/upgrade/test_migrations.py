@@ -259,7 +259,7 @@ def test_9_1_files_that_cannot_be_used(engine, empty_url, tmp_path):
 
 @only_sqlite
 def test_9_1_a_rebuilt_table_keeps_what_its_owner_has_added(empty_url):
-    samples.load("2c0ea14", empty_url)
+    samples.load("0.1.0-schema-0001", empty_url)
     samples.run_script(
         empty_url,
         "CREATE TABLE audit (task REFERENCES tasks ON DELETE CASCADE, note); INSERT INTO audit VALUES (1, 'old');"

@@ -1,4 +1,4 @@
-"""What 905cba8 offered does what it did, and warns at the caller's line."""
+"""What the first release offered does what it did, and warns at the caller's line."""
 
 import asyncio
 import contextlib
@@ -11,6 +11,7 @@ from recovery.transactions import READ, WRITE
 
 from recovery import AsyncQueue, Backoff, Fenced, InvalidEnvelope, Misconfigured, Queue, Settings, Settlement
 from recovery.compat.handlers import current_handler
+from recovery.compat.releases import FIRST_RELEASE, RELEASES
 from recovery.worker import Worker
 from tests.plugins.commands import ROOT, line, on_sqlite
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -142,15 +143,16 @@ def test_a_handler_that_is_a_class_and_takes_only_the_claim(queue):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "expected"),
-    [("905cba8", r"duplicate=True.*\[\('match', 12\)\]"), ("2c0ea14", r"^5$.*done 5.*state='sent'")],
+    [(FIRST_RELEASE, r"duplicate=True.*\[\('match', 12\)\]"), ("0.1.0-schema-0001", r"^5$.*done 5.*state='sent'")],
 )
 def test_the_examples_of_a_readme(tmp_path, release, expected):
     """They run as they were written, in a folder that looks like a checkout. The Python blocks are one program."""
-    blocks = BLOCK.findall(subprocess.check_output(["git", "show", f"{release}:README.md"], cwd=ROOT, text=True))
+    readme = f"{RELEASES[release].commit}:README.md"
+    blocks = BLOCK.findall(subprocess.check_output(["git", "show", readme], cwd=ROOT, text=True))
     for name in (".venv/bin/activate", *(f"recovery/file-{number}" for number in range(12))):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     printed = ""
-    for language in sorted(("console", "python"), reverse=release == "905cba8"):
+    for language in sorted(("console", "python"), reverse=release == FIRST_RELEASE):
         printed += run(language, "\n".join(text for kind, text in blocks if kind == language), tmp_path)
     assert re.search(expected, printed, re.DOTALL | re.MULTILINE), printed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import shutil
@@ -22,12 +23,14 @@ from recovery import (
     Message,
     Misconfigured,
     Queue,
+    QueueFull,
     Receiver,
     SchemaMismatch,
     migrate,
 )
+from recovery.compat.releases import FIRST_RELEASE, RELEASES, releases_since
 from recovery.storage.migrate import migration_sql
-from recovery.testing import run_request
+from recovery.testing import run_claimable, run_request
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.steps import app_of
@@ -37,10 +40,10 @@ from tests.upgrade.commands import alembic
 from tests.upgrade.samples import check_rows, opened
 
 DAY = 86_400
-each_release = pytest.mark.parametrize("release", samples.REVISIONS)
+oldest_releases = pytest.mark.parametrize("release", samples.OLDEST)
 
 
-@each_release
+@oldest_releases
 @pytest.mark.parametrize("prefix", ["", "a_prefix_of_24_letters__"])
 def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, prefix):
     """Rows are as they were, old messages and replies are duplicates, and work goes on."""
@@ -67,9 +70,9 @@ def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, pre
 
 
 @pytest.mark.slow
-def test_9_1_the_history_of_905cba8(empty_url):
+def test_9_1_the_history_of_the_first_release(empty_url):
     """Every state change of the old journal is in a timeline. The upgrade reports its progress."""
-    told = samples.load("905cba8", empty_url)
+    told = samples.load(FIRST_RELEASE, empty_url)
     engine = recovery.open_engine(empty_url)
     with engine.connect() as connection:
         journal = connection.exec_driver_sql("SELECT * FROM journal ORDER BY seq").all()
@@ -89,8 +92,8 @@ def test_9_1_the_history_of_905cba8(empty_url):
 
 
 def test_9_1_a_raised_fence_floor_and_the_other_0001(empty_url):
-    """No fence at or below the floor of 905cba8 is given. Its tables are known by their columns."""
-    samples.load("905cba8", empty_url)
+    """No fence at or below the floor of the first release is given. Its tables are known by their columns."""
+    samples.load(FIRST_RELEASE, empty_url)
     samples.run_script(empty_url, "UPDATE fence_floor SET floor = 50; UPDATE recovery_version SET version_num = '0001'")
     migrate(empty_url)
     with opened(empty_url, at=samples.WRITTEN_AT + 100) as queue:
@@ -100,8 +103,8 @@ def test_9_1_a_raised_fence_floor_and_the_other_0001(empty_url):
 
 @pytest.mark.slow
 def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
-    """905cba8 never deleted anything, so its users get the whole retention to choose one."""
-    samples.load("905cba8", empty_url)
+    """The first release never deleted anything, so its users get the whole retention to choose one."""
+    samples.load(FIRST_RELEASE, empty_url)
     long_ago = "UPDATE tasks SET received_at = 1, ended_at = 0 * ended_at + 2; UPDATE receipts SET received_at = 3"
     samples.run_script(empty_url, long_ago)
     migrate(empty_url)
@@ -112,13 +115,13 @@ def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
                 queue.replay(queue.replies(state="dead")[0].reply_id)
 
 
-@each_release
+@oldest_releases
 @pytest.mark.parametrize("way", ["sql", pytest.param("alembic", marks=pytest.mark.slow)])
 def test_9_1_other_ways_to_upgrade(empty_url, database_url, release, way):
     """Printed statements, and Alembic's own command, have the same effect."""
     told = samples.load(release, empty_url)
     if way == "sql":
-        samples.run_script(empty_url, migration_sql(empty_url, from_revision=samples.REVISIONS[release]))
+        samples.run_script(empty_url, migration_sql(empty_url, from_revision=RELEASES[release].revision))
     else:
         alembic("upgrade", "head", RECOVERY_URL=empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
@@ -127,7 +130,7 @@ def test_9_1_other_ways_to_upgrade(empty_url, database_url, release, way):
 
 
 @only_sqlite
-@each_release
+@oldest_releases
 def test_8_10_restore_an_older_backup(database_url, tmp_path, release):
     """The database is upgraded, and the backup is not."""
     told = samples.load(release, f"sqlite:///{tmp_path}/backup.db")
@@ -141,7 +144,7 @@ def test_8_10_restore_an_older_backup(database_url, tmp_path, release):
 @only_postgresql
 def test_9_1_a_view_of_the_old_tables(empty_url):
     """Nothing of the application's own is dropped. The error names it."""
-    samples.load("905cba8", empty_url)
+    samples.load(FIRST_RELEASE, empty_url)
     samples.run_script(empty_url, "CREATE VIEW backlog AS SELECT task_id FROM tasks")
     before = catalog_of(empty_url)
     with pytest.raises(Misconfigured, match="view backlog"):
@@ -151,7 +154,7 @@ def test_9_1_a_view_of_the_old_tables(empty_url):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_ours", [True, False])
-def test_the_default_database_of_905cba8(tmp_path, monkeypatch, is_ours):
+def test_the_default_database_of_the_first_release(tmp_path, monkeypatch, is_ours):
     """Without a URL, a command mentions ./recovery.db if that is one of ours, and leaves it alone."""
     from typer.testing import CliRunner
 
@@ -159,7 +162,7 @@ def test_the_default_database_of_905cba8(tmp_path, monkeypatch, is_ours):
 
     monkeypatch.chdir(tmp_path)
     if is_ours:
-        shutil.copy(samples.FOLDER / "905cba8.db", "recovery.db")
+        shutil.copy(samples.FOLDER / "0.1.0-schema-0002.db", "recovery.db")
     else:
         samples.run_script("sqlite:///recovery.db", "CREATE TABLE other (id integer)")
     homes = dict.fromkeys(("HOME", "LOCALAPPDATA"), f"{tmp_path}/home")
@@ -183,7 +186,7 @@ def contents(url):
 def test_9_1_killed_at_ten_random_moments(backend, new_database):
     """The database is the old one or the new one, row by row, and the next upgrade succeeds."""
     original = new_database()
-    samples.load("905cba8", original)
+    samples.load(FIRST_RELEASE, original)
     samples.grow(original, 3_000)
 
     def copy():
@@ -191,7 +194,7 @@ def test_9_1_killed_at_ten_random_moments(backend, new_database):
         if backend == "sqlite":
             shutil.copy(sa.make_url(original).database, sa.make_url(url).database)
         else:
-            samples.load("905cba8", url)
+            samples.load(FIRST_RELEASE, url)
             samples.grow(url, 3_000)
         return url
 
@@ -215,9 +218,9 @@ def test_9_1_killed_at_ten_random_moments(backend, new_database):
 
 
 @pytest.mark.slow
-def test_9_1_the_sample_of_688dd75(empty_url, database_url):
+def test_9_1_the_sample_of_schema_0011(empty_url, database_url):
     """Its suspended request goes on without repeating a step."""
-    told, ran = samples.load("688dd75", empty_url), []
+    told, ran = samples.load("0.1.0-schema-0011", empty_url), []
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -230,16 +233,16 @@ def test_9_1_the_sample_of_688dd75(empty_url, database_url):
 
     app = app_of(release=release, part=lambda payload: ran.append(payload["name"]) or payload["name"].upper())
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "688dd75", told)
+        check_rows(queue, "0.1.0-schema-0011", told)
         (request,) = queue.tasks(state="suspended")
         assert run_request(queue, app, request.task_id, answers={"boss": "yes"}).result == ["A", "B", "yes", "C"]
         assert (ran, [each.name for each in (*queue.schedules(), *queue.webhooks())]) == (["c"], ["nightly", "pulls"])
 
 
 @pytest.mark.slow
-def test_9_1_the_sample_of_97fd088(empty_url, database_url):
+def test_9_1_the_sample_of_0_2_0(empty_url, database_url):
     """Its open approval can still be given. The request keeps its title, its cost and its named steps."""
-    told, ran, app = samples.load("97fd088", empty_url), [], recovery.App()
+    told, ran, app = samples.load("0.2.0", empty_url), [], recovery.App()
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -256,7 +259,7 @@ def test_9_1_the_sample_of_97fd088(empty_url, database_url):
         return text.upper()
 
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "97fd088", told)
+        check_rows(queue, "0.2.0", told)
         assert queue.access(told["token"]) is not None
         assert [task.task_id for task in queue.tasks(function="write", state="open")] == [told["post"]]
         post = run_request(queue, app, told["post"], answers={"editor": "yes"})
@@ -264,9 +267,9 @@ def test_9_1_the_sample_of_97fd088(empty_url, database_url):
 
 
 @pytest.mark.slow
-def test_9_1_the_sample_of_97339b4(empty_url, database_url):
+def test_9_1_the_sample_of_0_3_0(empty_url, database_url):
     """Its wait gets its event, its stored event is found, and its limit and its debounce hold."""
-    told, app = samples.load("97339b4", empty_url), recovery.App()
+    told, app = samples.load("0.3.0", empty_url), recovery.App()
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -275,7 +278,7 @@ def test_9_1_the_sample_of_97339b4(empty_url, database_url):
         return task.wait_for(f"paid:{order}", sender="agent-a")["cents"]
 
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "97339b4", told)
+        check_rows(queue, "0.3.0", told)
         queue.emit("paid:7", {"cents": 700}, to="orders")
         orders = told["order"], queue.send(ship.message(8)).task_id
         assert [run_request(queue, app, order).result for order in orders] == [700, 800]
@@ -284,19 +287,19 @@ def test_9_1_the_sample_of_97339b4(empty_url, database_url):
 
 
 @pytest.mark.slow
-def test_9_1_the_sample_of_9c4868f(empty_url, database_url):
+def test_9_1_the_sample_of_0_4_0(empty_url, database_url):
     """Its failed task keeps its traceback."""
-    told = samples.load("9c4868f", empty_url)
+    told = samples.load("0.4.0", empty_url)
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8)) as queue:
-        check_rows(queue, "9c4868f", told)
+        check_rows(queue, "0.4.0", told)
         assert "divide" in queue.explain(told["divided"]).tracebacks[0].text
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["f020d79", "168c4cd"])
-def test_9_1_the_samples_since_f020d79(empty_url, database_url, release):
+@pytest.mark.parametrize("release", releases_since("0.5.0"))
+def test_9_1_the_samples_since_0_5_0(empty_url, database_url, release):
     """After the upgrade, a task still has its carried value, and a schedule still has its interval."""
     request_id = ContextVar("request_id", default=None)
     app = App(carry=[request_id])
@@ -308,3 +311,56 @@ def test_9_1_the_samples_since_f020d79(empty_url, database_url, release):
         check_rows(queue, release, expected)
         assert run_request(queue, app, expected["carried"]).result == "r-7"
         assert [schedule.every for schedule in queue.schedules() if schedule.name == "poll"] == [90]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", releases_since("0.7.0"))
+def test_9_1_the_samples_since_0_7_0(empty_url, release):
+    """A cancelled task still gets its hook, a dropped task still names the other, and a backlog keeps its limit."""
+    app = App()
+    abandoned = []
+
+    @app.task(queue="exports", reply_to=None)
+    def export(number: int) -> int:
+        return number
+
+    @export.on_abandoned
+    def record(task):
+        abandoned.append(task.payload["number"])
+
+    expected = samples.load(release, empty_url)
+    migrate(empty_url)
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
+        run_claimable(queue, app)
+        assert abandoned == [7]
+        dropped, kept = expected["superseded"]
+        assert queue.task(dropped).superseded_by == kept
+        with pytest.raises(QueueFull):
+            queue.send(expected["full"], {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", releases_since("0.8.0"))
+def test_9_1_the_samples_since_0_8_0(empty_url, release):
+    """An agent that waits for a person goes on with the stored result of its first tool."""
+    pydantic_ai = pytest.importorskip("pydantic_ai")
+    from recovery.integrations.pydantic_ai import TAKES_STEPS, Durable
+
+    agent = pydantic_ai.Agent("test", name="support", capabilities=[Durable()])
+
+    @agent.tool_plain
+    def look_up(order: int) -> str:
+        return "called again"
+
+    @agent.tool_plain(metadata=TAKES_STEPS)
+    async def refund(order: int) -> str:
+        return await recovery.current_steps().ask("clerk", f"Refund order {order}?", ["yes", "no"])
+
+    async def support(payload, task):
+        return (await agent.run(payload["prompt"])).output
+
+    expected = samples.load(release, empty_url)
+    migrate(empty_url)
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
+        ticket = run_request(queue, app_of(support=support), expected["ticket"], answers={"clerk": "yes"})
+        assert json.loads(ticket.result) == {"look_up": "lost", "refund": "yes"}

@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from recovery import Queue, migrate
+from recovery.compat.releases import releases_since
 from tests.plugins.commands import Command, unpack_release, wait_for
 
 pytestmark = pytest.mark.slow
@@ -20,7 +21,7 @@ def handler(payload):
 """
 
 
-@pytest.fixture(params=["97339b4", "9c4868f", "f020d79", "168c4cd", "2fe399a"])
+@pytest.fixture(params=releases_since("0.3.0"))
 def commands(request, tmp_path, empty_url):
     """The commands of both releases. Python prefers the package in the folder where it runs."""
     old, new = (Command(tmp_path / name, empty_url) for name in ("old", "new"))
@@ -56,7 +57,7 @@ def test_9_2_released_workers_run_through_the_upgrade(commands, tmp_path):
         assert old.end(worker).code == 0
 
 
-@pytest.mark.parametrize("commands", ["97fd088", "f020d79"], indirect=True)
+@pytest.mark.parametrize("commands", ["0.2.0", "0.5.0"], indirect=True)
 def test_9_1_a_deploy_is_rolled_back_without_touching_the_tables(commands):
     old, _ = commands
     migrate(old.url)

@@ -16,20 +16,20 @@ from typer.main import get_command
 import recovery
 from recovery import handlers, testing, worker
 from recovery.cli.app import app
+from recovery.compat.releases import FIRST_RELEASE, RELEASES
 from recovery.http.dashboard import Dashboard
 from recovery.http.openapi import document
 
 SURFACES = Path(__file__).parent / "surfaces"
 MADE_BY_THE_LIBRARY = re.compile(r"recovery\.(Task|Reply|Transition|Fenced|Ack|Claim|Delivery|Counts|Explanation)\(")
-UNDOCUMENTED = {"905cba8": re.compile(r"recovery\.\w+Repository[.(]")}
+UNDOCUMENTED = {FIRST_RELEASE: re.compile(r"recovery\.\w+Repository[.(]")}
 NEVER_EXPORTED = {
     "recovery.handlers:adapted",
     "recovery.testing.recording:LATER_FIELDS",
     "recovery.testing.recording:REPLY",
     "recovery.testing.recording:fingerprint",
 }
-"""Helpers in modules of 905cba8 that had no `__all__`. None of its pages names them."""
-RELEASES = sorted(file.name.partition(".")[0] for file in SURFACES.glob("*.surface.txt"))
+"""Helpers in modules of the first release that had no `__all__`. None of its pages names them."""
 KINDS = {"KEYWORD_ONLY": "keyword", "VAR_KEYWORD": "any keyword", "VAR_POSITIONAL": "any"}
 
 
@@ -81,10 +81,14 @@ def surface():
             yield from (f"{route} -> {status}" for status in operation["responses"])
 
 
+@pytest.fixture(scope="module")
+def today():
+    return set(surface())
+
+
 @pytest.mark.parametrize("release", RELEASES)
-def test_nothing_is_gone(release):
+def test_nothing_is_gone(release, today):
     """A required argument may become optional."""
-    today = set(surface())
     lines = (SURFACES / f"{release}.surface.txt").read_text().splitlines()
     gone = [line for line in lines if not {line, line.replace("required", "optional")} & today]
     exempt = (MADE_BY_THE_LIBRARY, UNDOCUMENTED.get(release, MADE_BY_THE_LIBRARY))
@@ -94,8 +98,8 @@ def test_nothing_is_gone(release):
 @pytest.mark.slow
 def test_every_module_can_be_imported():
     """An old path gives the module itself, and `recovery.migrate` stays the function."""
-    for file in SURFACES.glob("*.modules.txt"):
-        for path in file.read_text().split():
+    for release in RELEASES:
+        for path in (SURFACES / f"{release}.modules.txt").read_text().split():
             module = importlib.import_module(path)
             assert module is importlib.import_module(module.__name__)
     assert inspect.isfunction(recovery.migrate)
@@ -116,12 +120,18 @@ def test_every_public_name_is_at_each_of_its_old_paths(release):
 
 
 def test_a_moved_module_has_its_names():
-    """`names.txt` has the public names of the modules that 2c0ea14 had at the top, and of the documented ones."""
+    """`names.txt` has the public names of the top-level modules of 0.1.0 (schema 0001), and of the documented ones."""
     lines = (SURFACES / "names.txt").read_text().split()
     gone = [
         line for line in lines if not hasattr(importlib.import_module(line.partition(":")[0]), line.partition(":")[2])
     ]
     assert gone == []
+
+
+@pytest.mark.parametrize("package", ["recovery.storage", "recovery.storage.upgrades"])
+def test_the_module_that_was_named_after_a_commit_keeps_its_paths(package):
+    module = importlib.import_module(f"{package}.release_{RELEASES[FIRST_RELEASE].commit}")
+    assert module is importlib.import_module("recovery.storage.upgrades.first_release")
 
 
 def test_the_inner_repositories_of_0_5_0_keep_their_names():

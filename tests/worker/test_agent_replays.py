@@ -118,7 +118,7 @@ def test_11_35_the_other_release_finishes_a_run_without_repeating_a_step(
 
     queue = open_queue(principal="firm")
     (release := tmp_path / "release").mkdir()
-    unpack_release("22d55e0", release)
+    unpack_release("0.8.0", release)
     requests = []
     for name in NAMES:
         plain, expected = without_durable(agents, tmp_path, name)

@@ -51,7 +51,7 @@ def stored(queue):
     return [(schedule.name, schedule.cron, schedule.paused) for schedule in queue.schedules()]
 
 
-@pytest.fixture(params=["this release", "97fd088"])
+@pytest.fixture(params=["this release", "0.2.0"])
 def start_once(request, queue, engine):
     """Start and end a worker whose function `tidy` has this expression, or none."""
 

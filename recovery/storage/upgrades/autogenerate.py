@@ -18,7 +18,7 @@ from recovery.storage.log import logger, warn_once
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings
-from recovery.storage.upgrades import alembic_internals, release_905cba8
+from recovery.storage.upgrades import alembic_internals, first_release
 from recovery.storage.upgrades.downgrade_checks import BASE
 
 if TYPE_CHECKING:
@@ -163,7 +163,7 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
 
 def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     """Return whether a table belongs to recovery rather than to the application."""
-    is_former = name in [tables.prefix + former for former in release_905cba8.DROPPED]
+    is_former = name in [tables.prefix + former for former in first_release.DROPPED]
     if name not in tables.names() and not is_former:
         return False
     migration = _running_context()
@@ -174,7 +174,7 @@ def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
         return False
     if name == tables.version.name:
         _warn_if_newer(migration.bind, tables.version.name, schema)
-    return not is_former or release_905cba8.has_tables(migration.bind, tables.prefix)
+    return not is_former or first_release.has_tables(migration.bind, tables.prefix)
 
 
 def _warn_if_newer(connection: sa.Connection, version_table: str, schema: str | None) -> None:

@@ -25,7 +25,7 @@ from recovery.storage.backends.postgresql import migrations as postgresql_migrat
 from recovery.storage.database import explain_lost_revision
 from recovery.storage.moves import marks
 from recovery.storage.schema import VERSION, Tables
-from recovery.storage.upgrades import alembic_internals, release_905cba8
+from recovery.storage.upgrades import alembic_internals, first_release
 from recovery.storage.upgrades.downgrade_checks import (
     BASE,
     REBUILDS_TASKS,
@@ -60,7 +60,7 @@ def downgrade(connection: sa.Connection, tables: Tables, stored: str, target: st
     """Downgrade the tables, under the same conditions as `upgrade`. After DowngradeRefused, the caller rolls back."""
     if stored > VERSION:
         raise DowngradeRefused(f"The tables are at revision {stored}, which only a newer release can downgrade.")
-    if start_of(connection, tables, stored) == release_905cba8.REVISION:
+    if start_of(connection, tables, stored) == first_release.REVISION:
         raise DowngradeRefused("The tables are from release 0.1.0 (schema 0002), which has no downgrade.")
     scripts = _scripts()
     migration = _context(tables, stored, _downgrade_steps(scripts, stored, target), connection=connection)
@@ -105,12 +105,12 @@ def _printing(
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
     """Return the schema revision to upgrade from, which is normally the one stored in the database.
 
-    Tables of recovery's first release need a special conversion, so they get the marker `release_905cba8.REVISION`.
+    Tables of recovery's first release need a special conversion, so they get the marker `first_release.REVISION`.
     """
     # The first release's tables are detected by their columns instead, because they may be labelled 0001, which is also
     # the name of a current revision.
-    is_905cba8 = connection is not None and release_905cba8.has_tables(connection, tables.prefix)
-    return release_905cba8.REVISION if is_905cba8 else stored
+    is_first_release = connection is not None and first_release.has_tables(connection, tables.prefix)
+    return first_release.REVISION if is_first_release else stored
 
 
 def run(
@@ -134,8 +134,8 @@ def run(
         _refuse_foreign_keys(connection, tables)
     _inject_op(scripts.walk_revisions(), migration)
     with _restoring_pragmas(connection):
-        if start == release_905cba8.REVISION:
-            release_905cba8.convert(migration, tables.prefix, scripts.get_revision("0001").module.upgrade, report)
+        if start == first_release.REVISION:
+            first_release.convert(migration, tables.prefix, scripts.get_revision("0001").module.upgrade, report)
         if start is not None and _scripts_start(start) != target:
             report(f"Applying the revisions after {_scripts_start(start)}.")
         migration.run_migrations()
@@ -181,7 +181,7 @@ def _create_schema(migration: MigrationContext, connection: sa.Connection | None
 
 def _upgrade_locks(scripts: ScriptDirectory, tables: Tables, start: str, target: str) -> dict[str, str]:
     """Return the PostgreSQL lock mode for each table that the pending revisions modify."""
-    if start == release_905cba8.REVISION:
+    if start == first_release.REVISION:
         return dict.fromkeys(tables.names(), postgresql_migrations.EXCLUSIVE)
     needed = _lock_modes(tables, _sql_of(scripts, tables, _upgrade_steps(scripts, start, target)))
     # A later call in this transaction could not strengthen a lock, because workers that hold a weaker one are waiting
@@ -253,7 +253,7 @@ def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
 def _scripts_start(start: str | None) -> str | None:
     """Return the revision from which Alembic starts to upgrade the tables."""
     # The first release's tables are converted to revision 0001 before any script runs.
-    return "0001" if start == release_905cba8.REVISION else start
+    return "0001" if start == first_release.REVISION else start
 
 
 def _upgrade_steps(scripts: ScriptDirectory, start: str | None, target: str) -> list[RevisionStep]:

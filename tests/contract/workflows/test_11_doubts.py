@@ -202,7 +202,7 @@ def test_11_8_a_once_is_named_from_its_beginning_until_its_value_is_stored(queue
 
 
 def test_11_8_a_retry_names_a_finished_call_without_a_step(queue, database_url):
-    """Release 688dd75 deleted the steps after an uncaught failure."""
+    """Release 0.1.0 (schema 0011) deleted the steps after an uncaught failure."""
     task = run_to_end(queue, app_of(request=payroll, pay=Bank("ann").pay))
     run_script(database_url, "DELETE FROM task_steps WHERE step > 1;")
     warning = queue.retry(task.task_id).warnings[-1]
@@ -273,7 +273,7 @@ def test_11_25_steps_that_may_be_mixed_up_need_attention(queue, take, is_reverse
 
 
 @on_sqlite
-def test_11_25_a_hash_of_97fd088_is_compared_as_before(queue, database_url):
+def test_11_25_a_hash_of_0_2_0_is_compared_as_before(queue, database_url):
     """It has left the row out, so that one step is fine, and a second one is in doubt."""
 
     def handler(payload, task):

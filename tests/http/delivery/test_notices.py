@@ -159,7 +159,7 @@ def test_14_16_a_notice_outlives_its_dispatcher_and_a_restore(firm, clock, new_s
 @pytest.mark.slow
 @pytest.mark.parametrize("is_left", [False, True])
 def test_14_16_the_same_question_after_a_purge_is_posted_again(firm, clock, engine, new_site, is_left):
-    """Also if the purge was that of 688dd75, which leaves the notice. SQLite gives the same numbers again."""
+    """Also after a purge by 0.1.0 (schema 0011), which leaves the notice. SQLite gives the same numbers again."""
     site, question = new_site().listen(), asked(firm, message_id="m")
     to_boss(firm, site).run(drain=True)
     firm.cancel(question.root)

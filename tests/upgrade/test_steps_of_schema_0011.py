@@ -1,4 +1,4 @@
-"""Requests that 688dd75 has suspended go on, and its worker and its service run beside this release."""
+"""Requests that 0.1.0 (schema 0011) has suspended go on, and its worker and its service run beside this release."""
 
 from contextlib import ExitStack
 
@@ -15,7 +15,7 @@ from tests.plugins.sites import SECRET, Site
 from tests.plugins.steps import Bank, app_of, attention, payroll
 
 pytestmark = pytest.mark.slow
-beside_688dd75 = pytest.mark.release(part="versions")
+beside_schema_0011 = pytest.mark.release(part="versions")
 """Marks the tests that run both releases side by side. CI runs only the other tests, which check stored data."""
 OLD_FIRM = """
 import recovery
@@ -49,10 +49,10 @@ def new_firm(*, has_names):
 
 @pytest.fixture
 def released(tmp_path, empty_url):
-    """The command of 688dd75 on its own tables. Python prefers the package in the folder where it runs."""
+    """The command of 0.1.0 (schema 0011) on its own tables. Python prefers the package in the folder where it runs."""
     folder = tmp_path / "released"
     folder.mkdir()
-    unpack_release("688dd75", folder)
+    unpack_release("0.1.0-schema-0011", folder)
     (folder / "firm.py").write_text(OLD_FIRM)
     command = Command(folder, empty_url)
     command.run = lambda *arguments: command.end(command.start(*arguments))
@@ -62,7 +62,7 @@ def released(tmp_path, empty_url):
 
 
 @pytest.mark.parametrize("has_names", [False, True])
-def test_11_24_a_request_of_688dd75_goes_on(released, has_names):
+def test_11_24_a_request_of_schema_0011_goes_on(released, has_names):
     """Its `once` has no stored arguments, so giving it a name counts as a difference."""
     released.run("send", "--as", "me", "--to", "request", "--id", "r", "go")
     for _ in range(3):
@@ -76,7 +76,7 @@ def test_11_24_a_request_of_688dd75_goes_on(released, has_names):
         assert attention(queue) == ({"steps_differ": 1} if has_names else {})
 
 
-@beside_688dd75
+@beside_schema_0011
 def test_9_2_workers_of_both_releases_take_turns(released):
     migrate(released.url)
     app = new_firm(has_names=False)
@@ -92,8 +92,8 @@ def test_9_2_workers_of_both_releases_take_turns(released):
         assert (queue.task(task_id).result, attention(queue)) == (RESULT, {})
 
 
-@beside_688dd75
-def test_11_21_a_worker_of_688dd75_leaves_kept_steps_alone(released):
+@beside_schema_0011
+def test_11_21_a_worker_of_schema_0011_leaves_kept_steps_alone(released):
     """It fails the retry at its first step, and passes its key on."""
     migrate(released.url)
     bank = Bank("ann")
@@ -115,8 +115,8 @@ def test_11_21_a_worker_of_688dd75_leaves_kept_steps_alone(released):
 
 
 @pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
-@beside_688dd75
-def test_6_11_a_new_worker_uses_the_service_of_688dd75(released):
+@beside_schema_0011
+def test_6_11_a_new_worker_uses_the_service_of_schema_0011(released):
     """Unnamed steps work. For a name, it says what to do."""
     token = released.run(
         "token",
@@ -137,8 +137,8 @@ def test_6_11_a_new_worker_uses_the_service_of_688dd75(released):
             Worker(queue, plan, approval="boss")
 
 
-@beside_688dd75
-def test_11_30_a_task_that_waits_for_approval_meets_688dd75(released):
+@beside_schema_0011
+def test_11_30_a_task_that_waits_for_approval_meets_schema_0011(released):
     """Its worker is not bound, but gets no task that waits or was refused. A no that it has stored counts."""
     migrate(released.url)
     app, runs = App(), []
@@ -157,7 +157,7 @@ def test_11_30_a_task_that_waits_for_approval_meets_688dd75(released):
     assert runs == [{"n": 3}]
 
 
-def test_14_15_a_question_of_688dd75_gets_its_notice_and_a_comment(released, monkeypatch):
+def test_14_15_a_question_of_schema_0011_gets_its_notice_and_a_comment(released, monkeypatch):
     """Its worker asks after the migration, and goes on. Its service clearly refuses a comment, and a dispatcher."""
     migrate(released.url)
     released.run("send", "--as", "me", "--to", "request", "--id", "r", "go")
@@ -180,8 +180,8 @@ def test_14_15_a_question_of_688dd75_gets_its_notice_and_a_comment(released, mon
         assert (notice["question"], queue.explain("r").task.result) == ("Go?", RESULT)
 
 
-@beside_688dd75
-def test_16_4_a_worker_of_688dd75_ignores_a_budget_which_still_covers_what_it_sends(released):
+@beside_schema_0011
+def test_16_4_a_worker_of_schema_0011_ignores_a_budget_which_still_covers_what_it_sends(released):
     migrate(released.url)
     with Queue.open(released.url, principal="firm") as queue:
         task_id = queue.send("request", {}, budget_usd=1).task_id

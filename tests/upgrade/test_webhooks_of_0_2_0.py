@@ -1,4 +1,4 @@
-"""The service of 97fd088 meets the webhooks of this release (14.21)."""
+"""The service of 0.2.0 meets the webhooks of this release (14.21)."""
 
 import hmac
 import json

@@ -1,4 +1,4 @@
-"""The service of 97fd088 takes the steps of this release's workers, and its worker replays them."""
+"""The service of 0.2.0 takes the steps of this release's workers, and its worker replays them."""
 
 import pytest
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 
 @on_sqlite
-def test_9_2_cleanups_and_rows_meet_97fd088(released):
+def test_9_2_cleanups_and_rows_meet_0_2_0(released):
     exec(FIRM, firm := {"__name__": __name__})
     with Queue.open(released.url, principal="firm") as queue:
         token = queue.create_token("firm", sends_to=["echo"], works_on=["default"])

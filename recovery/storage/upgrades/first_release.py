@@ -1,4 +1,4 @@
-"""Convert the tables of recovery's first release (commit 905cba8) to schema revision 0001.
+"""Convert the tables of recovery's first release, 0.1.0 (schema 0002), to schema revision 0001.
 
 This cannot be a normal Alembic revision, because that release used the name 0001 for a different schema.
 
@@ -105,7 +105,7 @@ AFTER: Final = {
 
 
 def has_tables(connection: sa.Connection, prefix: str) -> bool:
-    """Return whether the database has the tables of the first release (905cba8)."""
+    """Return whether the database has the tables of the first release."""
     # Inspect the columns, because the stored revision is ambiguous: that release had its own revision 0001.
     inspector = sa.inspect(connection)
     if not all(inspector.has_table(prefix + name) for name in ("recovery_version", "inbox")):
