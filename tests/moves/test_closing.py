@@ -14,7 +14,7 @@ from sqlalchemy.orm import sessionmaker
 
 import recovery
 from recovery import App, Misconfigured, Queue, Receiver, StatementFailed, migrate, move
-from recovery.compat.releases import releases_since
+from recovery.compat.releases import LAST_RELEASE
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.storage.log import warn_once
 from recovery.storage.migrate import downgrade
@@ -275,7 +275,7 @@ def test_9_26_two_moves_race_with_senders(new_database, rounds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["this", *releases_since("0.7.0"), "0.2.0"])
+@pytest.mark.parametrize("release", ["this", LAST_RELEASE, "0.7.0", "0.2.0"])
 def test_9_27_a_forgotten_sender_and_worker_fail_visibly(
     source, database_url, target_url, tmp_path, monkeypatch, request, release
 ):
@@ -301,10 +301,11 @@ def test_9_27_a_forgotten_sender_and_worker_fail_visibly(
         forgotten.start("work", "--handler", "shop:handler"),
         forgotten.start("send", "--as", "me", "--payload", "{}"),
     ]
+    expected = "has moved" if release in ("this", LAST_RELEASE) else "statement"
     for process in (connected, *late):
         ended = forgotten.end(process)
         assert ended.code != 0
-        assert ("has moved" if release == "this" else "statement") in " ".join((ended.out + ended.err).split())
+        assert expected in " ".join((ended.out + ended.err).split())
     assert not (forgotten.folder / "ran").exists()
 
 

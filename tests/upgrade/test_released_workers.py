@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from recovery import Queue, migrate
-from recovery.compat.releases import releases_since
+from recovery.compat.releases import LAST_RELEASE, releases_since
 from tests.plugins.commands import Command, unpack_release, wait_for
 
 pytestmark = pytest.mark.slow
@@ -57,7 +57,7 @@ def test_9_2_released_workers_run_through_the_upgrade(commands, tmp_path):
         assert old.end(worker).code == 0
 
 
-@pytest.mark.parametrize("commands", ["0.2.0", "0.5.0"], indirect=True)
+@pytest.mark.parametrize("commands", ["0.2.0", "0.5.0", LAST_RELEASE], indirect=True)
 def test_9_1_a_deploy_is_rolled_back_without_touching_the_tables(commands):
     old, _ = commands
     migrate(old.url)

@@ -105,6 +105,7 @@ def test_every_module_can_be_imported():
     assert inspect.isfunction(recovery.migrate)
 
 
+@pytest.mark.slow  # It imports pydantic-ai.
 @pytest.mark.parametrize("release", RELEASES)
 def test_every_public_name_is_at_each_of_its_old_paths(release):
     """There it is the very object that users import today, and no inner class of the same name."""
