@@ -75,9 +75,8 @@ def test_5_3_and_6_3_and_6_4_messages_that_follow(queue, mine, claimed, unchange
     with unchanged():
         mine.finish(claim, "fine", then=then)
         for other in ([], then[:1], then[::-1]):
-            if other:
-                with pytest.raises(Fenced):
-                    mine.finish(claim, "fine", then=other)
+            with pytest.raises(Fenced):
+                mine.finish(claim, "fine", then=other)
         with pytest.raises(Fenced):
             mine.finish(claim, "other", then=then)
     children = queue.tasks(root=claim.task_id, newest=False)[1:]
