@@ -110,21 +110,21 @@ def _cpu_ticks() -> tuple[int, int]:
     return sum(core[3] + core[4] for core in ticks), sum(map(sum, ticks))
 
 
-class Noisy(float):
-    """A measured value of which a table shows only two significant digits."""
+def two_digits(value: float) -> str:
+    """A measured value with two significant digits, and at most two decimals.
 
-
-def two_digits(value: float) -> float:
-    """Round to two significant digits, and to at most two decimals."""
-    return round(float(f"{value:.2g}"), 2)
+    Rounds often differ by a tenth, so a third digit would be noise.
+    """
+    rounded = float(f"{value:.2g}")
+    if abs(rounded) >= 10:
+        return f"{rounded:,.0f}"
+    return f"{value:.1f}" if abs(rounded) >= 1 else f"{value:.2f}"
 
 
 def cell(value: object) -> str:
-    """A value as it stands in a table."""
-    if isinstance(value, Noisy):
-        return f"{two_digits(value):,.12g}"
+    """A value as it stands in a table. A count has no decimals."""
     if isinstance(value, float):
-        return f"{value:,.0f}" if value >= 100 or value.is_integer() else f"{value:.2f}"
+        return two_digits(value).partition(".")[0] if value.is_integer() else two_digits(value)
     if value is None:
         return ""
     return f"{value:,}" if isinstance(value, int) else LABELS.get(str(value), str(value))

@@ -31,7 +31,7 @@ def main(arguments: Sequence[str], prog: str, scenarios: Collection[str]) -> Non
         parts.append(f"## {report.title(name)}")
         if current := medians(point for point in own if "database" in point):
             image = report.picture(options.out, name, current) if name in scenarios else ""
-            parts.append(image + report.table(report.rounded(name, current)))
+            parts.append(image + report.table(current))
         if former := [point for point in own if "database" not in point]:  # These are medians already.
             parts.append(report.table(former))
     document = json.dumps({"conditions": conditions, "points": points}, indent=1)

@@ -177,7 +177,7 @@ def _distant_row(part: SubFigure, points: list[Point]) -> None:
     _workers_panel(waits, lines, "lock_wait_percent")
     for axes in (rates, waits):
         axes.set_xlabel("workers, or slots of recovery work")
-    labels = [f"{name}: {two_digits(own[-1]['tasks_per_second']):,.0f}" for name, own in lines.items()]
+    labels = [f"{name}: {two_digits(own[-1]['tasks_per_second'])}" for name, own in lines.items()]
     title = "One transaction finishes and claims" if len(lines) < len(rows) else None
     rates.legend(labels, loc="upper left", title=title, alignment="left")
 
@@ -220,7 +220,9 @@ def _contention_line(point: Point) -> str:
 
 
 def _with_delay(point: Point) -> Point:
-    return point | {"shape": f"{point['shape']} (+{point['delay_ms']:.1f} ms)"} if "delay_ms" in point else point
+    return (
+        point | {"shape": f"{point['shape']} (+{two_digits(point['delay_ms'])} ms)"} if "delay_ms" in point else point
+    )
 
 
 def _headline_peers(points: list[Point]) -> list[Point]:
@@ -244,7 +246,7 @@ def _bar_text(point: Point, column: str, panel: list[Point]) -> str:
     """Another queue's bar also says how long ours is beside it."""
     ours = next((other[column] for other in panel if _is_ours(other)), None)
     is_compared = ours is not None and column != "ratio" and "ratio" in point and not _is_ours(point)
-    return cell(point[column]) + (f"  (recovery: {ours / point[column]:.2f}x)" if is_compared else "")
+    return cell(point[column]) + (f"  (recovery: {two_digits(ours / point[column])}x)" if is_compared else "")
 
 
 def _values(points: list[Point], column: str) -> list[Any]:
@@ -313,9 +315,9 @@ def _stages(figure: Figure, points: list[Point]) -> None:
     for stage, colour in zip(STAGES, STAGE_COLOURS, strict=True):
         widths = [point[f"{stage}_ms"] for point in points]
         bars = axes.barh(range(len(points)), widths, 0.6, left=left, color=colour, label=stage)
-        axes.bar_label(bars, fmt="%.1f", label_type="center", color="white", fontsize=8)
+        axes.bar_label(bars, [two_digits(width) for width in widths], label_type="center", color="white", fontsize=8)
         left = [before + width for before, width in zip(left, widths, strict=True)]
-    axes.bar_label(bars, [f"together {point['whole_way_ms']:.1f} ms" for point in points], padding=4)
+    axes.bar_label(bars, [f"together {two_digits(point['whole_way_ms'])} ms" for point in points], padding=4)
     axes.set_yticks(range(len(points)), [point["database"] for point in points])
     axes.invert_yaxis()
     axes.margins(x=0.15)

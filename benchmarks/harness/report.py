@@ -18,12 +18,12 @@ from pathlib import Path
 import recovery
 
 from .databases import Database
-from .measure import COLUMNS, ONE_TRANSACTION, Noisy, Point, cell, medians, medians_with_spread, percentile_ms
+from .measure import COLUMNS, ONE_TRANSACTION, Point, cell, medians, medians_with_spread, percentile_ms, two_digits
 
 SYNCS = 50
 GAP = "  "
 CONTENTION = ("contention", "distant")
-"""The scenarios whose reports begin with a summary, and round their figures."""
+"""The scenarios whose reports begin with a summary."""
 
 
 @dataclass(frozen=True)
@@ -42,19 +42,6 @@ class Section:
         return (medians_with_spread if "spread_percent" in self.terminal_columns else medians)(self.points)
 
 
-def rounded(scenario: str, rows: list[Point]) -> list[Point]:
-    """The rows as a table shows them. Rounds of contention differ by a tenth or more, so a third digit is noise."""
-    if scenario not in CONTENTION:
-        return rows
-    return [{column: _rounded(column, value) for column, value in row.items()} for row in rows]
-
-
-def _rounded(column: str, value: object) -> object:
-    if not isinstance(value, float):
-        return value
-    return Noisy(round(value) if column.endswith("percent") else value)
-
-
 def _summary(section: Section) -> tuple[str, list[Point]]:
     """A caption, and the rates on the first database, with a column for each number of workers."""
     database = section.points[0]["database"]
@@ -64,7 +51,7 @@ def _summary(section: Section) -> tuple[str, list[Point]]:
         if row["database"] == database:
             name = cell(row["worker"]) + ("" if is_distant or row["batch"] == 1 else f", batch {row['batch']}")
             column = "1_worker" if row["workers"] == 1 else f"{row['workers']}_workers"
-            lines.setdefault(name, {"worker": name})[column] = Noisy(row["tasks_per_second"])
+            lines.setdefault(name, {"worker": name})[column] = float(row["tasks_per_second"])
     caption = (
         f"Tasks per second on {database}, with {'a simulated distance' if is_distant else 'no added delay'}. "
         f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction.'
@@ -95,7 +82,7 @@ def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion:
         caption, lines = _summary(sections[0])
         parts = [heading, caption, table(lines), conclusion, image]
         for section in sections:
-            parts += [section.description.strip(), table(rounded(section.name, section.rows))]
+            parts += [section.description.strip(), table(section.rows)]
     else:
         parts = [image, heading, main.description.strip(), conclusion, table(main.rows)]
     page = "\n\n".join(filter(None, [*parts, conditions])) + "\n"
@@ -137,7 +124,7 @@ def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> 
         parts += [_wrapped(caption), *_narrow_tables(lines)]
     for section in sections:
         parts += map(_wrapped, section.description.split("\n\n"))
-        rows = [_with_figures(row, section.terminal_columns) for row in rounded(section.name, section.rows)]
+        rows = [_with_figures(row, section.terminal_columns) for row in section.rows]
         for database in dict.fromkeys(row["database"] for row in rows):
             parts += [f"{database}:", *_narrow_tables([row for row in rows if row["database"] == database])]
     return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"
@@ -197,7 +184,7 @@ def conditions(databases: Sequence[Database], rounds: int = 1) -> str:
         f"recovery {recovery.__version__}",
         f"Python {platform.python_version()}",
         f"{cores} cores ({platform.machine()})",
-        f"one sync of the disk takes {disk_sync_ms():.2f} ms",
+        f"one sync of the disk takes {two_digits(disk_sync_ms())} ms",
     ]
     return ", ".join([*facts, *(f"{database.name}: {_version(database)}" for database in databases)]) + "."
 

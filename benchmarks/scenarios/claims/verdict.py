@@ -28,9 +28,11 @@ def _judge_distant(points: Sequence[Point]) -> str:
     doubt = ""
     if not is_fair(points, most):
         longest_ms = max(round_trips_ms(points, most))
-        doubt = f", but this machine was too busy for a fair comparison: round trips took up to {longest_ms:.0f} ms"
+        doubt = (
+            f", but this machine was too busy for a fair comparison: round trips took up to {two_digits(longest_ms)} ms"
+        )
     return (
-        f"With {_counted(most, 'worker')} and {points[0]['database']} {distance_ms:.1f} ms away, SKIP LOCKED "
+        f"With {_counted(most, 'worker')} and {points[0]['database']} {two_digits(distance_ms)} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
         f"With {_counted(most, 'slot')}, `recovery work` "
         f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}. "
@@ -44,7 +46,7 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
     fewest = min(point["workers"] for point in real)
     most = max(point["workers"] for point in real)
     rates = _rates(real, workers=most)
-    speed = f"finished {two_digits(median(rates)):,.0f} tasks a second"
+    speed = f"finished {two_digits(median(rates))} tasks a second"
     if fewest < most:
         speed = _compare(rates, _rates(real, workers=fewest), f"with {fewest}")
     waiting_percent = median(point["lock_wait_percent"] for point in real if point["workers"] == most)
@@ -58,7 +60,7 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
 def _compare(rates: Sequence[float], other_rates: Sequence[float], other: str) -> str:
     """Say how the rates relate to the others. A difference is real only if it is larger than the spread of both."""
     ratio = median(rates) / median(other_rates)
-    factor = f"{ratio:.1f}" if ratio >= 1.1 else f"{ratio:.2f}"
+    factor = two_digits(ratio)
     rounds = min(len(rates), len(other_rates))
     if rounds < ROUNDS_MIN:
         return (
@@ -68,6 +70,8 @@ def _compare(rates: Sequence[float], other_rates: Sequence[float], other: str) -
     do_overlap = min(rates) <= max(other_rates) and min(other_rates) <= max(rates)
     if do_overlap or abs(median(rates) - median(other_rates)) <= max(spread(rates), spread(other_rates)):
         return f"was neither clearly faster nor slower than {other}: the gap is within the spread of {rounds} rounds"
+    if 1 < ratio < 1.1:
+        return f"was {ratio - 1:.0%} faster than {other}"
     return f"was {factor} times as fast as {other}" if ratio > 1 else f"was {1 - ratio:.0%} slower than {other}"
 
 
