@@ -68,7 +68,7 @@ PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 OR_NONE = $(if $(TESTS),|| [ $$? = 5 ])
 # The soaks come first: they take new seeds, so they are the most likely to fail.
-PARTS := soaks repeats versions tortures faults agents benchmarks web
+PARTS := soaks repeats versions tortures faults agents benchmarks web guides
 .PHONY: $(PARTS:%=release-check-%)
 # Make runs the parts one after the other even with -j: each needs the whole machine.
 .NOTPARALLEL:
