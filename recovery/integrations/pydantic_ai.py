@@ -72,8 +72,8 @@ OTHER_FILE: Final = (
 )
 VERDICT_KEPT: Final = (
     "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
-    "effects may differ. Read and change its data with current_steps().once. A repaired validator applies to stored "
-    "output only after `recovery retry --from-start`, which repeats all steps."
+    "effects may differ. Read and change its data with current_steps().once. A repaired validator's verdict "
+    "counts only after `recovery retry --from-start`, which repeats all steps."
 )
 OUTPUT_CHANGED: Final = (
     "A validator of the agent {name!r} has returned a different output in a replay, and the task continues with that "
@@ -230,20 +230,17 @@ class _AgentRun:
         self.doubted_turn = self.turn
 
     async def validated(self, output: Any, output_context: Any, validate: Callable[[], Awaitable[Any]]) -> Any:
-        """Run the output function and the validators, but return or raise what they did the first time."""
+        """Run the output function and the validators, but accept or reject as they did the first time."""
         self.counts[self.turn, "verdict"] += 1
         name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
         steps = handlers.current_steps().named(name)
-        writes = steps._run.replay.writes
-        changes = writes.handlers_changes()
         verdict = Verdict(output, output_context)
         await verdict.decide(validate)
         if _stored_steps().number_of(name) is not None:
-            has_changed_rows = writes.handlers_changes() != changes
             _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
             first = json.loads(await steps.once(_mark, name))
             if verdict.differs_from(first):
-                return self._settle(verdict, first, has_changed_rows=has_changed_rows)
+                return self._settle(verdict, first)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
             await steps._record(partial(_mark, name), _as_text(verdict.as_json()))
         elif verdict.rejection:
@@ -252,16 +249,15 @@ class _AgentRun:
             raise verdict.rejection
         return verdict.output
 
-    def _settle(self, verdict: Verdict, first: dict[str, Any], *, has_changed_rows: bool) -> Any:
+    def _settle(self, verdict: Verdict, first: dict[str, Any]) -> Any:
         """Return or raise what counts when a replay's verdict differs from the first one."""
-        outputs = verdict.restore(first)
-        # The first output may name rows that were rolled back, and that this replay has added with other ids.
-        if verdict.accepts_like(first) and (has_changed_rows or not outputs):
+        if verdict.accepts_like(first):  # The first output may name a row, a file or a link that is gone.
             warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
             return verdict.output
         warn_once(VERDICT_KEPT.format(name=self.agent_name))
         if first.get("retry") is not None:
             raise ModelRetry(first["retry"])
+        outputs = verdict.restore(first)
         return outputs[0] if outputs else _fail(OTHER_VERDICT, VERDICT_REMEDY)
 
     def check_rejection(self) -> None:

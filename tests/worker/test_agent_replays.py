@@ -19,12 +19,13 @@ CAUSES = {
     "session_committed_by_the_handler": "Commit inside the step",
     "tool_that_changes_deps": "changed the run's deps",
     "prepare_that_reads": "prepare=",
+    "validator_that_changes_the_output": "has returned a different output",
 }
 """The agents that can end differently, and what they must say then."""
 NAMES = [
-    "structured_output", "validator_that_reads", "validator_that_changes_the_output", "validator_that_adds_a_row",
-    "validator_that_takes_a_step", "output_function", "session_committed_by_the_tool", "delegation", "history",
-    "attachments", "model_retry", "prepare", "streaming", *CAUSES,
+    "structured_output", "validator_that_reads", "validator_that_adds_a_row", "validator_that_takes_a_step",
+    "output_function", "session_committed_by_the_tool", "delegation", "history", "attachments", "model_retry",
+    "prepare", "streaming", *CAUSES,
 ]  # fmt: skip
 RELEASE_WORKER = """
 import pathlib, sys

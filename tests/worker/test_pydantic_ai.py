@@ -746,7 +746,7 @@ def test_11_35_output_that_is_always_rejected_uses_up_the_attempts(shop, ai, is_
 
 
 @only_sqlite
-def test_11_35_the_warning_says_how_to_apply_a_repaired_validator(shop, ai, caplog):
+def test_11_35_a_repaired_validator_applies_to_accepted_output(shop, ai, caplog):
     seen = []
     agent = answering(ai, lambda _: "#12")
     agent.output_validator(lambda text: text.lstrip("#") if seen else text)
@@ -756,7 +756,7 @@ def test_11_35_the_warning_says_how_to_apply_a_repaired_validator(shop, ai, capl
         await task.sleep(1)
 
     finished(shop, handler)
-    assert (seen, "retry --from-start" in caplog.text) == (["#12", "#12"], True)
+    assert (seen, "a different output" in caplog.text) == (["#12", "12"], True)
 
 
 @only_sqlite
@@ -790,7 +790,7 @@ def test_11_35_a_replayed_output_knows_which_fields_were_set(shop, ai, is_change
 
 @only_sqlite
 @pytest.mark.parametrize("cause", ["row", "wrong type"])
-def test_11_35_an_output_that_must_stay_new_causes_a_warning(shop, ai, caplog, cause):
+def test_11_35_output_that_is_accepted_again_stays_new_and_warns_if_it_differs(shop, ai, caplog, cause):
     from sqlalchemy import orm
 
     from tests.worker.replayed_agents import Row, Slot

@@ -9,12 +9,12 @@ import re
 import sys
 import traceback
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakSet, ref
@@ -26,18 +26,29 @@ from recovery.storage.callers.async_sessions import is_in_greenlet, proxy_of
 from recovery.storage.callers.sqlalchemy_internals import bound_values, listen_to_all_statements, prefetch_rows
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import ColumnProperty, Session, SessionTransaction
+    from sqlalchemy.orm import Session, SessionTransaction
 
 CHANGES_ROWS: Final = re.compile(
     r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:WITH\b.*[()]\s*)?(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s",
     re.IGNORECASE | re.DOTALL,
 )
 COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
-UPDATES_KEPT_MAX: Final = 1_000
+UPDATES: Final = re.compile(r"\bUPDATE\b", re.IGNORECASE)
+COMPARED_MAX: Final = 200
+"""How many updates and assignments are kept, since each of the one is compared with each of the other."""
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
 _current: Final[ContextVar[Callable[[], StepWrites | None]]] = ContextVar("recovery.step_writes", default=lambda: None)
+
+
+@dataclass(frozen=True, eq=False)
+class _Assignment:
+    """The new value of a column's attribute, which has not been flushed."""
+
+    table: str
+    column: str
+    value: object
 
 
 @dataclass(frozen=True)
@@ -45,21 +56,27 @@ class _Change:
     step: int
     # The savepoints around the change, and then the session's transaction.
     transactions: tuple[ref[SessionTransaction], ...]
+    # If this is the whole change, another session or connection may save it instead.
+    assignment: _Assignment | None = None
 
 
 @dataclass(frozen=True)
 class _Update:
-    """An UPDATE statement of the current step, on any connection."""
+    """An UPDATE statement of the handler, on any connection."""
 
     session: ref[Session] | None
-    words: frozenset[str]
+    words: list[str]
     values: list[object]
 
-    def sets(self, attribute: ColumnProperty[Any], value: object) -> bool:
-        """Return whether the statement names this attribute's table and column, and has this value."""
+    def saves(self, assignment: object) -> bool:
+        """Return whether the statement names this table and column, and has this value or increments the column."""
+        if not isinstance(assignment, _Assignment) or not {assignment.table, assignment.column} <= set(self.words):
+            return False
+        column = assignment.column
+        if (column, column) in pairwise(word for word in self.words if word != assignment.table):
+            return True
         with suppress(Exception):  # Comparing runs the code of the user's type.
-            column: Any = attribute.columns[0]
-            return {column.table.name, column.name} <= self.words and (str(value) in self.words or value in self.values)
+            return str(assignment.value) in self.words or assignment.value in self.values
         return False
 
 
@@ -80,8 +97,7 @@ class StepWrites:
         self._left: set[_Change] = set()
         self._undone: set[_Change] = set()
         """Those in `_left` that an error has rolled back, so that no commit can save them."""
-        self._updates: deque[_Update] = deque(maxlen=UPDATES_KEPT_MAX)
-        self._writes_between_steps = 0
+        self._updates: deque[_Update] = deque(maxlen=COMPARED_MAX)
         self._locked_files: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 
     def watch(self, session: Session) -> None:
@@ -114,17 +130,20 @@ class StepWrites:
         """Return the steps whose changes are neither committed nor rolled back on purpose."""
         return {change.step for change in list(self._left)}
 
-    def handlers_changes(self) -> object:
-        """Return a value that changes whenever code outside a step changes a row in a session."""
-        return self._writes_between_steps, {key for session in list(self._earlier) for key in _unflushed(session)}
-
     def before_statement(self, connection: sa.Connection, statement: str, context: Any) -> None:
-        """Remember a step's UPDATE, which may save what the step has also set on an object of another session."""
-        if self._step is None or not self._earlier or not CHANGES_ROWS.match(statement):
+        """Notice an UPDATE, which may save what a step sets on an object of another session."""
+        is_relevant = self._left or (self._step is not None and self._earlier)
+        if not (is_relevant and CHANGES_ROWS.match(statement) and UPDATES.search(statement)):
             return
-        words = frozenset(re.findall(r"\w+", statement))
-        if "UPDATE" in map(str.upper, words):
-            self._updates.append(_Update(_sessions.get(connection), words, bound_values(context)))
+        update = _Update(_sessions.get(connection), re.findall(r"\w+", statement), bound_values(context))
+        if self._step is not None:
+            self._updates.append(update)
+        session = update.session() if update.session else None
+        others = self._left - self._within(session.get_transaction() if session else None)
+        saved = {change for change in others if update.saves(change.assignment)}
+        if session is not None:  # That session must still commit them.
+            self._left |= {_Change(change.step, _open_transactions(session)) for change in saved}
+        self._forget(saved)
 
     def step_locking(self, file: str) -> int | None:
         """Return a step whose changes are in a transaction that has the write lock of this SQLite file."""
@@ -147,7 +166,6 @@ class StepWrites:
 
     def after_write(self, session: Session, connection: sa.Connection) -> None:
         """Record a statement that has changed rows."""
-        self._writes_between_steps += self._step is None
         # If the session is bound to a connection, its owner commits, perhaps after the attempt.
         if is_autocommit(connection) or session.bind is connection:
             self.after_commit(session)
@@ -191,12 +209,14 @@ class StepWrites:
         if self._step is None:
             return
         elsewhere = [update for update in list(self._updates) if update.session != ref(session)]
-        if _unflushed(session, elsewhere).keys() - self._earlier.get(session, {}).keys():
-            self._note_change(session)
+        for key, change in _unflushed(session).items():
+            if key not in self._earlier.get(session, {}) and not any(update.saves(change) for update in elsewhere):
+                self._note_change(session, change if isinstance(change, _Assignment) else None)
 
-    def _note_change(self, session: Session) -> None:
+    def _note_change(self, session: Session, assignment: _Assignment | None = None) -> None:
         if self._step is not None and session.in_transaction():
-            self._recent.add(_Change(self._step, tuple(map(ref, _open_transactions(session)))))
+            has_room = len(self._recent) + len(self._left) < COMPARED_MAX
+            self._recent.add(_Change(self._step, _open_transactions(session), assignment if has_room else None))
 
     def _within(self, transaction: SessionTransaction | None) -> set[_Change]:
         return {each for each in self._left | self._recent if transaction and ref(transaction) in each.transactions}
@@ -210,7 +230,7 @@ class StepWrites:
 
 @cache
 def watch_statements() -> None:
-    """Pass the statements of all engines on to the `StepWrites` of the step that runs them."""
+    """Pass the statements of all engines on to the `StepWrites` of the handler that runs them."""
     listen_to_all_statements(_before_statement)
 
 
@@ -263,18 +283,17 @@ def _has_matched_rows(cursor: Any, context: Any) -> bool:
     return bool(prefetch_rows(cursor, context))  # With RETURNING, SQLite counts rows only when they are fetched.
 
 
-def _open_transactions(session: Session) -> Iterator[SessionTransaction]:
+def _open_transactions(session: Session) -> tuple[ref[SessionTransaction], ...]:
+    transactions = []
     transaction = session.get_nested_transaction() or session.get_transaction()
     while transaction is not None:
-        yield transaction
+        transactions.append(ref(transaction))
         transaction = transaction.parent
+    return tuple(transactions)
 
 
-def _unflushed(session: Session, updates: Sequence[_Update] = ()) -> Unflushed:
-    """Return a key for each change that awaits a flush, unless one of `updates` has made it too.
-
-    The keys hold ids, whose objects the values keep alive.
-    """
+def _unflushed(session: Session) -> Unflushed:
+    """Return a key for each change that awaits a flush. The keys hold ids, whose objects the values keep alive."""
     changes: Unflushed = {("deleted", id(row)): row for row in session.deleted}
     for row in session.new:
         values = [value for value in vars(row).values() if value is not None]
@@ -283,9 +302,12 @@ def _unflushed(session: Session, updates: Sequence[_Update] = ()) -> Unflushed:
         state = sa.inspect(row)
         for attribute in (*state.mapper.column_attrs, *state.mapper.relationships):
             history = state.attrs[attribute.key].history
-            if any(update.sets(attribute, value) for value in history.added for update in updates):
-                continue
-            changes |= {(id(row), attribute.key, id(value)): value for value in (*history.added, *history.deleted)}
+            column: Any = state.mapper.columns.get(attribute.key)
+            if history.added and isinstance(column, sa.Column):
+                value = history.added[0]
+                changes[id(row), attribute.key, id(value)] = _Assignment(column.table.name, column.name, value)
+            else:
+                changes |= {(id(row), attribute.key, id(value)): value for value in (*history.added, *history.deleted)}
     return changes
 
 

@@ -349,3 +349,24 @@ def test_11_37_a_refused_commit_does_not_succeed_in_the_replay(queue, books):
         return answer
 
     assert is_lost(finished(queue, handler))
+
+
+@only_sqlite
+@pytest.mark.parametrize("way", ["next step", "merge", "add", "increment", "no commit"])
+def test_11_37_another_session_may_commit_an_attribute_later(queue, books, way):
+    def save(credit):
+        with orm.Session(books) as other:
+            if way == "increment":
+                other.execute(sa.update(Credit).values(cents=Credit.cents + 3 + 4))
+            else:
+                other.add(credit) if way == "add" else other.merge(credit)
+            other.flush() if way == "no commit" else other.commit()
+
+    def handler(_, task):
+        with orm.Session(books) as session:
+            credit = session.get(Credit, 1)
+            task.once(lambda: setattr(credit, "cents", 7))
+        task.once(lambda: save(credit)) if way == "next step" else save(credit)
+        task.sleep(1)
+
+    assert is_lost(finished(queue, handler)) == (way == "no commit")
