@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.worker.providers import PROVIDERS, simulate
+from tests.worker.providers import PROVIDERS, Provider, simulate
 
 long = pytest.mark.release(part="soaks")
 pytestmark = pytest.mark.slow
@@ -62,3 +62,15 @@ def test_4_46_bad_records_are_no_outage_while_other_tasks_succeed(name, last_arr
 def test_4_46_bad_records_are_no_rate_limit_although_other_tasks_succeed_after_a_wait():
     run = simulate(PROVIDERS["bad import"], postpones=False)
     assert max(seconds for item, seconds in run.ended_at.items() if item < 100) < 30
+
+
+def test_4_46_a_bad_record_after_an_outage_gets_few_extra_attempts():
+    attempts = []
+
+    def refuses(items, run):
+        attempts.extend(item for item in items if item == 112)
+        return run.seconds < 10 or 112 in items
+
+    run = simulate(Provider(refuses, tasks=220, bad={112}, at_once=100, arrival_seconds=5), postpones=False)
+    assert (run.unfinished, run.failed) == (set(), 0)
+    assert 3 <= len(attempts) <= 5

@@ -31,8 +31,6 @@ WAIT_SECONDS_MAX: Final = 1.0
 """How long a claimed task may wait for its first call before it is left to other workers."""
 GROW_AFTER_SECONDS: Final = 10.0
 """How long a worker keeps its claims smaller after it has had to release tasks."""
-SPARING_SECONDS: Final = 600.0
-"""For how long after the provider was shown to be at fault an error cannot use up a task's last attempt."""
 NEEDLESS_FAILURES_MAX: Final = 3
 LABELS_MAX: Final = 50_000
 RAISED_ALONE: Final = "raised alone"
@@ -165,10 +163,10 @@ class Batcher:
         members = self._take_members(self._size.items(now)) if probe is None else [probe]
         for member in members:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
-        blamed_at = max(self.outages.recovered_at, self._throttling.helped_at)
-        is_provider_in_doubt = now < max(blamed_at + SPARING_SECONDS, self.outages.wary_until)
-        if members[0].is_retry and members[0].claim.is_last_attempt and is_provider_in_doubt:
-            members[0].exempt_from_pause()
+        first = members[0]
+        is_last_retry = first.is_retry and first.claim.is_last_attempt
+        if is_last_retry and self.outages.spare_last_attempt(first.claim.task_id, now, self._throttling.helped_at):
+            first.exempt_from_pause()
         return MergedCall(members, now) if len(members) > 1 else members[0]
 
     def _take_members(self, items_max: int) -> Sequence[Attempt]:

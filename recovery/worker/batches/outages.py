@@ -25,6 +25,10 @@ SECONDS_PER_SUSPECT: Final = 0.25
 """The longest wait for each new suspect, so that good tasks get past 1,000 bad ones within five minutes."""
 PATIENCE_SECONDS: Final = 240.0
 SUSPECTS_MAX: Final = 50_000
+SPARING_SECONDS: Final = 600.0
+"""For how long after the provider was shown to be at fault an error need not use up a task's last attempt."""
+SPARING_SUCCESSES: Final = 20
+"""A task that still fails after this many calls of new tasks have succeeded is probably bad."""
 
 
 class Outages:
@@ -38,14 +42,17 @@ class Outages:
         self._failures = 0
         self._successes = 0
         self._wait_seconds = 0.0
-        self.wary_until = -math.inf
+        self._wary_until = -math.inf
         self._needs_probe = False
         self._probes: set[Attempt] = set()
         self._suspects: dict[str, set[int]] = {}
         """The outages of each suspect, by task id. The number of successes before an outage identifies it."""
+        self._first_attempt_successes = 0
+        self._spared: dict[str, int] = {}
+        """For each task whose last attempt did not count, the number of those successes before it."""
         self._few_suspects = 3 * batch
         self._first_aside_at = 0.0
-        self.recovered_at = -math.inf
+        self._recovered_at = -math.inf
         """When suspects or retries last succeeded, which showed that the provider had been at fault."""
         self._suspected_at = math.inf
         """When the newest suspect became one."""
@@ -71,16 +78,17 @@ class Outages:
         """Record how a call has ended. Return the seconds to wait if the provider seems to be down, or else 0."""
         if call in self._probes:
             self._probes.remove(call)
-            self.wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
+            self._wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
         outages = [self._suspects.get(member.claim.task_id, set()) for member in call.members if self._suspects]
         if ending.kind in (Kind.DONE, Kind.PERMANENT):  # The provider answers.
             self._successes += 1
             self._failures = 0
             self._wait_seconds = 0.0
-            is_in_trouble = bool(self._suspects) or now < self.recovered_at + WARY_SECONDS
+            self._first_attempt_successes += not call.is_retry
+            is_in_trouble = bool(self._suspects) or now < self._recovered_at + WARY_SECONDS
             were_suspects = call.is_merged and bool(outages) and all(outages)
             if were_suspects or (call.is_retry and is_in_trouble):  # No item was to blame.
-                self.recovered_at = now
+                self._recovered_at = now
                 self._suspects.clear()
         self._needs_probe = False
         if not ending.may_be_outage:
@@ -90,15 +98,24 @@ class Outages:
         if (are_few_overdue and any(outages)) or any(
             len(earlier - {self._successes}) >= OUTAGES_MAX for earlier in outages
         ):
-            self.wary_until = -math.inf
+            self._wary_until = -math.inf
             return 0.0
         self._failures += not call.is_retry  # Bad items fail together again, so retries alone prove nothing.
-        is_wary = now < self.wary_until
+        is_wary = now < self._wary_until
         self._needs_probe = is_wary or self._failures > self._failures_max
         if call.is_merged or not is_wary:
             return 0.0
         self._wait_seconds = min(2 * self._wait_seconds or FIRST_WAIT_SECONDS, WAIT_SECONDS_MAX)
         return self._wait_seconds
+
+    def spare_last_attempt(self, task_id: str, now: float, throttled_at: float) -> bool:
+        """Return whether the provider is more in doubt than this task, whose last attempt is about to begin."""
+        blamed_at = max(self._recovered_at, throttled_at)
+        if now >= max(blamed_at + SPARING_SECONDS, self._wary_until) or len(self._spared) > SUSPECTS_MAX:
+            self._spared.clear()
+            return False
+        earlier_successes = self._spared.setdefault(task_id, self._first_attempt_successes)
+        return self._first_attempt_successes - earlier_successes < SPARING_SUCCESSES
 
     def set_aside(self, suspects: Sequence[Attempt], now: float) -> float:
         """Record that these tasks get a long delay, so that all others are tried first. Return the longest wait."""
