@@ -72,8 +72,8 @@ OTHER_FILE: Final = (
 )
 VERDICT_KEPT: Final = (
     "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
-    "effects may differ. Read and change its data with current_steps().once. A repaired validator's verdict "
-    "counts only after `recovery retry --from-start`, which repeats all steps."
+    "effects may differ. Read and change its data with current_steps().once. If you have just repaired the "
+    "validator, there is nothing to do: it judges the model's next output."
 )
 OUTPUT_CHANGED: Final = (
     "A validator of the agent {name!r} has returned a different output in a replay, and the task continues with that "

@@ -1,9 +1,10 @@
-"""Tells from a handler's exception whether a request may have been sent without being answered (clause 11.36)."""
+"""Tells from a handler's exception what has become of its request to another system (clauses 4.46 and 11.36)."""
 
 from __future__ import annotations
 
 import sys
 import traceback
+from contextlib import suppress
 from typing import Final
 
 from recovery import handlers
@@ -34,6 +35,16 @@ CONNECTING: Final = {
 }
 """The functions that open a connection. They raise the same `TimeoutError` as a read does."""
 CLIENT_PACKAGES: Final = {*CLASSES, *sys.stdlib_module_names, "httpcore", "httpcore2", "anyio", "aiohappyeyeballs"}
+BAD_REQUEST_STATUSES: Final = (400, 413, 422)
+
+
+def is_bad_request(error: BaseException) -> bool:
+    """Return whether an HTTP client's or an SDK's error says that the server has rejected the request's content."""
+    with suppress(Exception):  # These attributes may be properties of any class.
+        owners = (error, getattr(error, "response", None))
+        statuses = (getattr(owner, name, None) for owner in owners for name in ("status_code", "status"))
+        return any(status in BAD_REQUEST_STATUSES for status in statuses)
+    return False
 
 
 def may_have_been_sent(error: BaseException) -> bool:

@@ -1,5 +1,6 @@
 """A function with `batch=` against providers in trouble (clause 4.46), compared with release 0.8.0."""
 
+import httpx
 import pytest
 
 from tests.worker.providers import PROVIDERS, Provider, simulate
@@ -74,3 +75,14 @@ def test_4_46_a_bad_record_after_an_outage_gets_few_extra_attempts():
     run = simulate(Provider(refuses, tasks=220, bad={112}, at_once=100, arrival_seconds=5), postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
     assert 3 <= len(attempts) <= 5
+
+
+@pytest.mark.parametrize(("status", "is_outage"), [(400, False), (503, True)])
+def test_4_46_a_provider_that_rejects_the_content_is_not_down(status, is_outage):
+    def refuses(items, run):
+        if any(0 < item <= 20 for item in items):
+            httpx.Response(status, request=httpx.Request("POST", "/")).raise_for_status()
+
+    run = simulate(Provider(refuses, tasks=27, bad=range(1, 21), arrival_seconds=25, at_once=20), postpones=False)
+    longest_wait = max(seconds - 25 * max(0, item - 20) for item, seconds in run.ended_at.items())
+    assert (longest_wait > 5) == is_outage
