@@ -35,15 +35,15 @@ CONNECTING: Final = {
 }
 """The functions that open a connection. They raise the same `TimeoutError` as a read does."""
 CLIENT_PACKAGES: Final = {*CLASSES, *sys.stdlib_module_names, "httpcore", "httpcore2", "anyio", "aiohappyeyeballs"}
-BAD_REQUEST_STATUSES: Final = (400, 413, 422)
+BUSY_STATUSES: Final = (429, 503, 529)
 
 
-def is_bad_request(error: BaseException) -> bool:
-    """Return whether an HTTP client's or an SDK's error says that the server has rejected the request's content."""
+def is_server_busy(error: BaseException) -> bool:
+    """Return whether an HTTP client's or an SDK's error says that the server is rate limiting or overloaded."""
     with suppress(Exception):  # These attributes may be properties of any class.
-        owners = (error, getattr(error, "response", None))
+        owners = (owner for layer in _layers_of(error) for owner in (layer, getattr(layer, "response", None)))
         statuses = (getattr(owner, name, None) for owner in owners for name in ("status_code", "status"))
-        return any(status in BAD_REQUEST_STATUSES for status in statuses)
+        return any(status in BUSY_STATUSES for status in statuses)
     return False
 
 

@@ -77,12 +77,11 @@ def test_4_46_a_bad_record_after_an_outage_gets_few_extra_attempts():
     assert 3 <= len(attempts) <= 5
 
 
-@pytest.mark.parametrize(("status", "is_outage"), [(400, False), (503, True)])
-def test_4_46_a_provider_that_rejects_the_content_is_not_down(status, is_outage):
+@long
+def test_4_46_no_task_fails_under_a_rate_limit_while_new_ones_arrive():
     def refuses(items, run):
-        if any(0 < item <= 20 for item in items):
-            httpx.Response(status, request=httpx.Request("POST", "/")).raise_for_status()
+        if PROVIDERS["rate"].refuses(items, run):
+            httpx.Response(429, request=httpx.Request("POST", "/")).raise_for_status()
 
-    run = simulate(Provider(refuses, tasks=27, bad=range(1, 21), arrival_seconds=25, at_once=20), postpones=False)
-    longest_wait = max(seconds - 25 * max(0, item - 20) for item, seconds in run.ended_at.items())
-    assert (longest_wait > 5) == is_outage
+    run = simulate(Provider(refuses, tasks=1_000, at_once=500, arrival_seconds=0.5), postpones=False)
+    assert (run.unfinished, run.failed) == (set(), 0)

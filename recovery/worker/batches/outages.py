@@ -90,6 +90,10 @@ class Outages:
             if were_suspects or (call.is_retry and is_in_trouble):  # No item was to blame.
                 self._recovered_at = now
                 self._suspects.clear()
+            if were_suspects or call.claim.task_id in self._spared:  # The other spared tasks may be good too.
+                self._spared.clear()
+        if ending.is_provider_busy:
+            self._spared.pop(call.claim.task_id, None)
         self._needs_probe = False
         if not ending.may_be_outage:
             return 0.0
