@@ -240,7 +240,7 @@ class _AgentRun:
             _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
             first = json.loads(await steps.once(_mark, name))
             if verdict.differs_from(first):
-                return self._settle(verdict, first)
+                return self._settle(name, verdict, first)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
             await steps._record(partial(_mark, name), _as_text(verdict.as_json()))
         elif verdict.rejection:
@@ -249,9 +249,11 @@ class _AgentRun:
             raise verdict.rejection
         return verdict.output
 
-    def _settle(self, verdict: Verdict, first: dict[str, Any]) -> Any:
+    def _settle(self, step_name: str, verdict: Verdict, first: dict[str, Any]) -> Any:
         """Return or raise what counts when a replay's verdict differs from the first one."""
-        if verdict.accepts_like(first):  # The first output may name a row, a file or a link that is gone.
+        # What the validators added to the first output may name a row, a file or a link that is gone.
+        if verdict.accepts_like(first):
+            _stored_steps().note_difference(step_name)
             warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
             return verdict.output
         warn_once(VERDICT_KEPT.format(name=self.agent_name))

@@ -812,6 +812,7 @@ def test_11_35_output_that_is_accepted_again_stays_new_and_warns_if_it_differs(s
 
     assert (finished(shop, handler).state, rooms) == ("done", [0, 1])
     assert "has returned a different output in a replay" in caplog.text
+    assert [concern.kind for concern in shop.overview().attention] == ["steps_differ"]
 
 
 @only_sqlite

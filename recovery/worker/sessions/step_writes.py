@@ -13,10 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import date
 from functools import cache, partial
-from itertools import pairwise, takewhile
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
@@ -34,7 +36,8 @@ CHANGES_ROWS: Final = re.compile(
 )
 COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
 UPDATES: Final = re.compile(r"\bUPDATE\b", re.IGNORECASE)
-COMPARED_MAX: Final = 200
+INCREMENTS: Final = re.compile(r"""\b(\w+)"?\s*=[\s(]*(?:"?\w+"?\.)*"?\1"?\s*[+-]""")
+COMPARED_MAX: Final = 1_000
 """How many updates and assignments are kept, since each of the one is compared with each of the other."""
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
@@ -46,8 +49,8 @@ _current: Final[ContextVar[Callable[[], StepWrites | None]]] = ContextVar("recov
 class _Assignment:
     """The new value of a column's attribute, which has not been flushed."""
 
-    table: str
-    column: str
+    # The table's name, the values of the row's primary key, and the column's name.
+    place: tuple[str, ...]
     value: object
 
 
@@ -65,15 +68,16 @@ class _Update:
     """An UPDATE statement of the handler, on any connection."""
 
     session: ref[Session] | None
-    words: list[str]
+    # Those of the statement, and its values as text.
+    words: frozenset[str]
+    incremented_columns: list[str]
     values: list[object]
 
     def saves(self, assignment: object) -> bool:
-        """Return whether the statement names this table and column, and has this value or increments the column."""
-        if not isinstance(assignment, _Assignment) or not {assignment.table, assignment.column} <= set(self.words):
+        """Return whether the statement names this row and column, and has this value or increments the column."""
+        if not isinstance(assignment, _Assignment) or not self.words.issuperset(assignment.place):
             return False
-        column = assignment.column
-        if (column, column) in pairwise(word for word in self.words if word != assignment.table):
+        if assignment.place[-1] in self.incremented_columns:
             return True
         with suppress(Exception):  # Comparing runs the code of the user's type.
             return str(assignment.value) in self.words or assignment.value in self.values
@@ -104,6 +108,7 @@ class StepWrites:
         """Follow a session that the handler uses."""
         listen_to(session)
         _watchers[session] = ref(self)
+        _current.set(ref(self))  # A step may run in another asyncio task than the rest of its handler.
         self._earlier.setdefault(session, {})
 
     def begin_step(self, number: int) -> None:
@@ -135,14 +140,18 @@ class StepWrites:
         is_relevant = self._left or (self._step is not None and self._earlier)
         if not (is_relevant and CHANGES_ROWS.match(statement) and UPDATES.search(statement)):
             return
-        update = _Update(_sessions.get(connection), re.findall(r"\w+", statement), bound_values(context))
+        values = bound_values(context)
+        keys = (str(value) for value in values if isinstance(value, int | str | UUID | date))
+        words = frozenset((*re.findall(r"\w+", statement), *keys))
+        update = _Update(_sessions.get(connection), words, INCREMENTS.findall(statement), values)
         if self._step is not None:
             self._updates.append(update)
         session = update.session() if update.session else None
         others = self._left - self._within(session.get_transaction() if session else None)
-        saved = {change for change in others if update.saves(change.assignment)}
+        places = {change.assignment.place for change in others if change.assignment and update.saves(change.assignment)}
+        saved = {change for change in others if change.assignment and change.assignment.place in places}
         if session is not None:  # That session must still commit them.
-            self._left |= {_Change(change.step, _open_transactions(session)) for change in saved}
+            self._left |= {_Change(change.step, _open_transactions(session), change.assignment) for change in saved}
         self._forget(saved)
 
     def step_locking(self, file: str) -> int | None:
@@ -305,7 +314,8 @@ def _unflushed(session: Session) -> Unflushed:
             column: Any = state.mapper.columns.get(attribute.key)
             if history.added and isinstance(column, sa.Column):
                 value = history.added[0]
-                changes[id(row), attribute.key, id(value)] = _Assignment(column.table.name, column.name, value)
+                place = (column.table.name, *map(str, state.identity or ()), column.name)
+                changes[id(row), attribute.key, id(value)] = _Assignment(place, value)
             else:
                 changes |= {(id(row), attribute.key, id(value)): value for value in (*history.added, *history.deleted)}
     return changes

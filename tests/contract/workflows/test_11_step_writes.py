@@ -33,7 +33,7 @@ def queue(open_queue):
 @pytest.fixture
 def books(tmp_path):
     """The application's own database, with one row."""
-    engine = sa.create_engine(f"sqlite:///{tmp_path}/books.db")
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/books.db", paramstyle="named")  # Named, as with psycopg.
     Credit.metadata.create_all(engine)
     with engine.begin() as connection:
         connection.execute(sa.insert(Credit).values(id=1, cents=1))
@@ -309,8 +309,8 @@ def test_11_37_the_pool_knows_the_step_of_a_dead_process(queue, books, command, 
 def test_11_37_an_attribute_counts_unless_the_step_has_saved_its_value_elsewhere(queue, books, caplog, way):
     statements = {
         "read": sa.select(Credit),
-        "text": sa.text(f"update {Credit.__tablename__} set cents = 7"),
-        "other value": sa.update(Credit).values(cents=6),
+        "text": sa.text(f"update {Credit.__tablename__} set cents = 7 where id = 1"),
+        "other value": sa.update(Credit).filter_by(id=1).values(cents=6),
         "own session": sa.update(Credit).where(Credit.id == 2).values(cents=7),
     }
 
@@ -318,7 +318,7 @@ def test_11_37_an_attribute_counts_unless_the_step_has_saved_its_value_elsewhere
         credit = session.get(Credit, 1)
         with orm.Session(books) if way == "session" else books.connect() as other:
             writer = session if way == "own session" else other
-            writer.execute(statements.get(way, sa.update(Credit).values(cents=7)))
+            writer.execute(statements.get(way, sa.update(Credit).filter_by(id=1).values(cents=7)))
             writer.commit()
         credit.cents = 7
         if way == "flush":
@@ -352,12 +352,13 @@ def test_11_37_a_refused_commit_does_not_succeed_in_the_replay(queue, books):
 
 
 @only_sqlite
-@pytest.mark.parametrize("way", ["next step", "merge", "add", "increment", "no commit"])
+@pytest.mark.parametrize("way", ["other row", "next step", "merge", "add", "increment", "no commit"])
 def test_11_37_another_session_may_commit_an_attribute_later(queue, books, way):
     def save(credit):
         with orm.Session(books) as other:
-            if way == "increment":
-                other.execute(sa.update(Credit).values(cents=Credit.cents + 3 + 4))
+            if way in ("increment", "other row"):
+                row = sa.update(Credit).filter_by(id=1 if way == "increment" else 2)
+                other.execute(row.values(cents=Credit.cents + 3 + 4))
             else:
                 other.add(credit) if way == "add" else other.merge(credit)
             other.flush() if way == "no commit" else other.commit()
@@ -369,4 +370,4 @@ def test_11_37_another_session_may_commit_an_attribute_later(queue, books, way):
         task.once(lambda: save(credit)) if way == "next step" else save(credit)
         task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (way == "no commit")
+    assert is_lost(finished(queue, handler)) == (way in ("no commit", "other row"))
