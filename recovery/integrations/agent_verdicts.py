@@ -1,4 +1,4 @@
-"""Stores, compares and restores what a pydantic-ai agent's validators have made of its output (clause 11.35).
+"""Stores, compares and restores the verdicts of a pydantic-ai agent's output validators (clause 11.35).
 
 Copying, encoding, loading and comparing an output all run the code of the user's type, so each of them may fail.
 """

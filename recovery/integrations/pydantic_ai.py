@@ -250,7 +250,7 @@ class _AgentRun:
         return verdict.output
 
     def _settle(self, step_name: str, verdict: Verdict, first: dict[str, Any]) -> Any:
-        """Return or raise what counts when a replay's verdict differs from the first one."""
+        """Warn that the verdicts differ. Return the new output if both accept it, or else repeat the first verdict."""
         # What the validators added to the first output may name a row, a file or a link that is gone.
         if verdict.accepts_like(first):
             _stored_steps().note_difference(step_name)

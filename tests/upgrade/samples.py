@@ -92,10 +92,10 @@ def opened(url, prefix="", at=WRITTEN_AT):
     return Queue.open(url, table_prefix=prefix, clock=ManualClock(at), allowed_sources=senders)
 
 
-def check_rows(queue, release, told):
+def check_rows(queue, release, recorded):
     """Tasks and replies have every value that their release reported."""
     replies = {reply.reply_id: reply for reply in queue.replies(limit=100_000)}
-    for old in told["tasks"] + told["replies"]:
+    for old in recorded["tasks"] + recorded["replies"]:
         new = asdict(replies[old["reply_id"]] if "reply_id" in old else queue.task(old["task_id"]))
         expected = {name: old[name] for name in old.keys() & new.keys()}
         if release == FIRST_RELEASE:

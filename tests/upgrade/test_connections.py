@@ -84,7 +84,7 @@ def test_9_1_in_memory(backend):
 )
 def test_9_1_under_asyncio(empty_url, driver):
     """This is how Alembic's template for asyncio runs revisions."""
-    told = samples.load("0.1.0-schema-0001", empty_url)
+    recorded = samples.load("0.1.0-schema-0001", empty_url)
 
     async def upgrade():
         engine = create_async_engine(sa.make_url(empty_url).set(drivername=driver))
@@ -94,13 +94,13 @@ def test_9_1_under_asyncio(empty_url, driver):
 
     asyncio.run(upgrade())
     with opened(empty_url) as queue:
-        check_rows(queue, "0.1.0-schema-0001", told)
+        check_rows(queue, "0.1.0-schema-0001", recorded)
 
 
 @pytest.mark.slow
 def test_9_1_the_callers_settings_stay(backend, empty_url):
     """The conversion of the first release changes the most."""
-    told = samples.load(FIRST_RELEASE, empty_url)
+    recorded = samples.load(FIRST_RELEASE, empty_url)
     own, queries = {
         "sqlite": ("PRAGMA legacy_alter_table = ON", ["PRAGMA legacy_alter_table", "PRAGMA cache_size"]),
         "postgresql": ("SET LOCAL lock_timeout = '77s'", ["SELECT name, setting FROM pg_settings WHERE name !~ '[.]'"]),
@@ -111,7 +111,7 @@ def test_9_1_the_callers_settings_stay(backend, empty_url):
         migrate(connection)
         assert [connection.exec_driver_sql(query).all() for query in queries] == before
     with opened(empty_url) as queue:
-        check_rows(queue, FIRST_RELEASE, told)
+        check_rows(queue, FIRST_RELEASE, recorded)
 
 
 @only_sqlite
@@ -154,13 +154,13 @@ def test_9_1_a_schema(backend, empty_url, tmp_path, way):
 @only_postgresql
 @pytest.mark.parametrize("release", samples.OLDEST)
 def test_9_1_an_upgrade_in_a_schema(empty_url, release, monkeypatch):
-    told = samples.load(release, empty_url)
+    recorded = samples.load(release, empty_url)
     samples.run_script(empty_url, "ALTER SCHEMA public RENAME TO jobs; CREATE SCHEMA public")
     monkeypatch.setenv("RECOVERY_SCHEMA", "jobs")
     migrate(empty_url)
     assert table_names(empty_url) == []
     with opened(empty_url) as queue:
-        check_rows(queue, release, told)
+        check_rows(queue, release, recorded)
 
 
 @only_postgresql

@@ -47,14 +47,14 @@ oldest_releases = pytest.mark.parametrize("release", samples.OLDEST)
 @pytest.mark.parametrize("prefix", ["", "a_prefix_of_24_letters__"])
 def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, prefix):
     """Rows are as they were, old messages and replies are duplicates, and work goes on."""
-    told = samples.load(release, empty_url, prefix)
+    recorded = samples.load(release, empty_url, prefix)
     with pytest.raises(SchemaMismatch, match="recovery migrate"):
         opened(empty_url, prefix)
     migrate(empty_url, table_prefix=prefix)
     assert prefix or catalog_of(empty_url) == catalog_of(database_url)
     with opened(empty_url, prefix) as queue, Receiver.open(empty_url, table_prefix=prefix) as receiver:
-        check_rows(queue, release, told)
-        assert "token" not in told or queue.access(told["token"]) is not None
+        check_rows(queue, release, recorded)
+        assert "token" not in recorded or queue.access(recorded["token"]) is not None
         for task in queue.tasks():
             if task.root is None:
                 fields = {"hops": task.hops, "max_attempts": task.max_attempts}
@@ -72,7 +72,7 @@ def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, pre
 @pytest.mark.slow
 def test_9_1_the_history_of_the_first_release(empty_url):
     """Every state change of the old journal is in a timeline. The upgrade reports its progress."""
-    told = samples.load(FIRST_RELEASE, empty_url)
+    recorded = samples.load(FIRST_RELEASE, empty_url)
     engine = recovery.open_engine(empty_url)
     with engine.connect() as connection:
         journal = connection.exec_driver_sql("SELECT * FROM journal ORDER BY seq").all()
@@ -85,7 +85,7 @@ def test_9_1_the_history_of_the_first_release(empty_url):
         return [(one.at, one.subject, one.from_state, one.to_state, one.fence, one.attempt) for one in changes]
 
     with opened(empty_url) as queue:
-        for task_id in (task["task_id"] for task in told["tasks"]):
+        for task_id in (task["task_id"] for task in recorded["tasks"]):
             assert facts(queue.explain(task_id).timeline) == facts(row for row in journal if row.task_id == task_id)
         last = queue.explain("later").timeline[-1]
         assert (last.owner, last.reason) == ("worker-1", "temporary")
@@ -119,24 +119,24 @@ def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
 @pytest.mark.parametrize("way", ["sql", pytest.param("alembic", marks=pytest.mark.slow)])
 def test_9_1_other_ways_to_upgrade(empty_url, database_url, release, way):
     """Printed statements, and Alembic's own command, have the same effect."""
-    told = samples.load(release, empty_url)
+    recorded = samples.load(release, empty_url)
     if way == "sql":
         samples.run_script(empty_url, migration_sql(empty_url, from_revision=RELEASES[release].revision))
     else:
         alembic("upgrade", "head", RECOVERY_URL=empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
     with opened(empty_url) as queue:
-        check_rows(queue, release, told)
+        check_rows(queue, release, recorded)
 
 
 @only_sqlite
 @oldest_releases
 def test_8_10_restore_an_older_backup(database_url, tmp_path, release):
     """The database is upgraded, and the backup is not."""
-    told = samples.load(release, f"sqlite:///{tmp_path}/backup.db")
+    recorded = samples.load(release, f"sqlite:///{tmp_path}/backup.db")
     recovery.restore(database_url, tmp_path / "backup.db")
     with opened(database_url) as queue:
-        assert {reply.payload for reply in queue.replies()} == {reply["payload"] for reply in told["replies"]}
+        assert {reply.payload for reply in queue.replies()} == {reply["payload"] for reply in recorded["replies"]}
         assert queue.explain("running").task.state == "pending"
     assert (tmp_path / "backup.db").read_bytes() == (samples.FOLDER / f"{release}.db").read_bytes()
 
@@ -220,7 +220,7 @@ def test_9_1_killed_at_ten_random_moments(backend, new_database):
 @pytest.mark.slow
 def test_9_1_the_sample_of_schema_0011(empty_url, database_url):
     """Its suspended request goes on without repeating a step."""
-    told, ran = samples.load("0.1.0-schema-0011", empty_url), []
+    recorded, ran = samples.load("0.1.0-schema-0011", empty_url), []
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -233,7 +233,7 @@ def test_9_1_the_sample_of_schema_0011(empty_url, database_url):
 
     app = app_of(release=release, part=lambda payload: ran.append(payload["name"]) or payload["name"].upper())
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "0.1.0-schema-0011", told)
+        check_rows(queue, "0.1.0-schema-0011", recorded)
         (request,) = queue.tasks(state="suspended")
         assert run_request(queue, app, request.task_id, answers={"boss": "yes"}).result == ["A", "B", "yes", "C"]
         assert (ran, [each.name for each in (*queue.schedules(), *queue.webhooks())]) == (["c"], ["nightly", "pulls"])
@@ -242,7 +242,7 @@ def test_9_1_the_sample_of_schema_0011(empty_url, database_url):
 @pytest.mark.slow
 def test_9_1_the_sample_of_0_2_0(empty_url, database_url):
     """Its open approval can still be given. The request keeps its title, its cost and its named steps."""
-    told, ran, app = samples.load("0.2.0", empty_url), [], recovery.App()
+    recorded, ran, app = samples.load("0.2.0", empty_url), [], recovery.App()
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -259,17 +259,17 @@ def test_9_1_the_sample_of_0_2_0(empty_url, database_url):
         return text.upper()
 
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "0.2.0", told)
-        assert queue.access(told["token"]) is not None
-        assert [task.task_id for task in queue.tasks(function="write", state="open")] == [told["post"]]
-        post = run_request(queue, app, told["post"], answers={"editor": "yes"})
+        check_rows(queue, "0.2.0", recorded)
+        assert queue.access(recorded["token"]) is not None
+        assert [task.task_id for task in queue.tasks(function="write", state="open")] == [recorded["post"]]
+        post = run_request(queue, app, recorded["post"], answers={"editor": "yes"})
         assert (post.result, post.title, post.cost_usd, ran) == ("ABOUT TEA", "A post", 0.25, ["publish"])
 
 
 @pytest.mark.slow
 def test_9_1_the_sample_of_0_3_0(empty_url, database_url):
     """Its wait gets its event, its stored event is found, and its limit and its debounce hold."""
-    told, app = samples.load("0.3.0", empty_url), recovery.App()
+    recorded, app = samples.load("0.3.0", empty_url), recovery.App()
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
 
@@ -278,9 +278,9 @@ def test_9_1_the_sample_of_0_3_0(empty_url, database_url):
         return task.wait_for(f"paid:{order}", sender="agent-a")["cents"]
 
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
-        check_rows(queue, "0.3.0", told)
+        check_rows(queue, "0.3.0", recorded)
         queue.emit("paid:7", {"cents": 700}, to="orders")
-        orders = told["order"], queue.send(ship.message(8)).task_id
+        orders = recorded["order"], queue.send(ship.message(8)).task_id
         assert [run_request(queue, app, order).result for order in orders] == [700, 800]
         assert len(queue.claim_batch("worker", 5, ["capped"])) == 1
         assert [claim.payload for claim in queue.claim_batch("worker", 5, ["index"])] == [{"n": 2}]
@@ -289,12 +289,12 @@ def test_9_1_the_sample_of_0_3_0(empty_url, database_url):
 @pytest.mark.slow
 def test_9_1_the_sample_of_0_4_0(empty_url, database_url):
     """Its failed task keeps its traceback."""
-    told = samples.load("0.4.0", empty_url)
+    recorded = samples.load("0.4.0", empty_url)
     migrate(empty_url)
     assert catalog_of(empty_url) == catalog_of(database_url)
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8)) as queue:
-        check_rows(queue, "0.4.0", told)
-        assert "divide" in queue.explain(told["divided"]).tracebacks[0].text
+        check_rows(queue, "0.4.0", recorded)
+        assert "divide" in queue.explain(recorded["divided"]).tracebacks[0].text
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ SECONDS_PER_SUSPECT: Final = 0.25
 PATIENCE_SECONDS: Final = 240.0
 SUSPECTS_MAX: Final = 50_000
 SPARING_SECONDS: Final = 600.0
-"""For how long after the provider was shown to be at fault an error need not use up a task's last attempt."""
+"""For this long after an outage, a task's last attempt may fail without being counted."""
 SPARING_SUCCESSES: Final = 20
 """A task that still fails after this many calls of new tasks have succeeded is probably bad."""
 
@@ -49,7 +49,7 @@ class Outages:
         """The outages of each suspect, by task id. The number of successes before an outage identifies it."""
         self._first_attempt_successes = 0
         self._spared: dict[str, int] = {}
-        """For each task whose last attempt did not count, the number of those successes before it."""
+        """For each spared task, the value of `_first_attempt_successes` when it was first spared."""
         self._few_suspects = 3 * batch
         self._first_aside_at = 0.0
         self._recovered_at = -math.inf
@@ -113,7 +113,7 @@ class Outages:
         return self._wait_seconds
 
     def spare_last_attempt(self, task_id: str, now: float, throttled_at: float) -> bool:
-        """Return whether the provider is more in doubt than this task, whose last attempt is about to begin."""
+        """Return whether this task's last attempt may fail without being counted, because of a recent outage."""
         blamed_at = max(self._recovered_at, throttled_at)
         if now >= max(blamed_at + SPARING_SECONDS, self._wary_until) or len(self._spared) > SUSPECTS_MAX:
             self._spared.clear()

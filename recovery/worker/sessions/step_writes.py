@@ -38,7 +38,7 @@ COMMITS: Final = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
 UPDATES: Final = re.compile(r"\bUPDATE\b", re.IGNORECASE)
 INCREMENTS: Final = re.compile(r"""\b(\w+)"?\s*=[\s(]*(?:"?\w+"?\.)*"?\1"?\s*[+-]""")
 COMPARED_MAX: Final = 1_000
-"""How many updates and assignments are kept, since each of the one is compared with each of the other."""
+"""How many updates and assignments are kept. Comparing them takes quadratic time."""
 Unflushed = dict[tuple[object, ...], object]
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
@@ -68,7 +68,7 @@ class _Update:
     """An UPDATE statement of the handler, on any connection."""
 
     session: ref[Session] | None
-    # Those of the statement, and its values as text.
+    # The words of the SQL, and its parameters as text.
     words: frozenset[str]
     incremented_columns: list[str]
     values: list[object]
