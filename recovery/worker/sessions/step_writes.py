@@ -83,6 +83,16 @@ class _Update:
             return str(assignment.value) in self.words or assignment.value in self.values
         return False
 
+    def settled_among(self, changes: set[_Change]) -> set[_Change]:
+        """Return the changes that the statement saves, and the earlier values of the same attributes."""
+        settled = set()
+        places = set()
+        for change in sorted(changes, key=lambda change: change.step, reverse=True):
+            if change.assignment and (change.assignment.place in places or self.saves(change.assignment)):
+                settled.add(change)
+                places.add(change.assignment.place)
+        return settled
+
 
 class StepWrites:
     """The uncommitted changes of one attempt's steps. The thread that uses a session writes here, without a lock."""
@@ -148,8 +158,7 @@ class StepWrites:
             self._updates.append(update)
         session = update.session() if update.session else None
         others = self._left - self._within(session.get_transaction() if session else None)
-        places = {change.assignment.place for change in others if change.assignment and update.saves(change.assignment)}
-        saved = {change for change in others if change.assignment and change.assignment.place in places}
+        saved = update.settled_among(others)
         if session is not None:  # That session must still commit them.
             self._left |= {_Change(change.step, _open_transactions(session), change.assignment) for change in saved}
         self._forget(saved)

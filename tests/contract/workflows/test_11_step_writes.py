@@ -371,3 +371,18 @@ def test_11_37_another_session_may_commit_an_attribute_later(queue, books, way):
         task.sleep(1)
 
     assert is_lost(finished(queue, handler)) == (way in ("no commit", "other row"))
+
+
+@only_sqlite
+@pytest.mark.parametrize("saved_cents", [7, 8])
+def test_11_37_of_two_values_of_an_attribute_the_later_one_must_be_saved(queue, books, saved_cents):
+    def handler(_, task):
+        with orm.Session(books) as session:
+            credit = session.get(Credit, 1)
+            task.once(lambda: setattr(credit, "cents", 7))
+            task.once(lambda: setattr(credit, "cents", 8))
+        with books.begin() as connection:
+            connection.execute(sa.update(Credit).filter_by(id=1).values(cents=saved_cents))
+        task.sleep(1)
+
+    assert finished(queue, handler).state == ("failed" if saved_cents == 7 else "done")
