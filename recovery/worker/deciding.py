@@ -19,7 +19,7 @@ from recovery.worker.batches.results import error_of_call, values_of
 from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.slots import UnknownCodeDecliner
-from recovery.worker.network_errors import is_server_busy
+from recovery.worker.network_errors import kind_of_error
 
 PROGRESS_BLOCKED: Final = (
     "The progress of {name!r} cannot be stored until it ends, because its session has written, and SQLite allows only "
@@ -62,8 +62,8 @@ class Decider:
             ending, error = self._decide_single(attempt, result, raised)
         if raised is not None and attempt.interruption is None and not isinstance(raised, NotForAll):
             ending.may_be_outage = endings.may_be_outage(raised, attempt.callee.permanent)
-            ending.is_provider_busy = is_server_busy(raised)
-            if ending.may_be_outage and attempt.runs_despite_pause and attempt.claim.is_last_attempt and ending.update:
+            ending.error_kind = kind_of_error(raised)
+            if ending.may_be_outage and ending.error_kind in attempt.excused_errors and ending.update:
                 ending.update = endings.uncounted(replace(ending.update, delay=TRIAL_SECONDS))
         return ending, error
 

@@ -36,15 +36,20 @@ CONNECTING: Final = {
 """The functions that open a connection. They raise the same `TimeoutError` as a read does."""
 CLIENT_PACKAGES: Final = {*CLASSES, *sys.stdlib_module_names, "httpcore", "httpcore2", "anyio", "aiohappyeyeballs"}
 BUSY_STATUSES: Final = (429, 503, 529)
+SERVER_BUSY: Final = "server busy"
+"""The kind of all errors that say that a server is rate limiting or overloaded."""
 
 
-def is_server_busy(error: BaseException) -> bool:
-    """Return whether an HTTP client's or an SDK's error says that the server is rate limiting or overloaded."""
+def kind_of_error(error: BaseException) -> str:
+    """Return `SERVER_BUSY`, or else the error's class, with the HTTP status if it has one."""
+    statuses: list[int] = []
     with suppress(Exception):  # These attributes may be properties of any class.
         owners = (owner for layer in _layers_of(error) for owner in (layer, getattr(layer, "response", None)))
-        statuses = (getattr(owner, name, None) for owner in owners for name in ("status_code", "status"))
-        return any(status in BUSY_STATUSES for status in statuses)
-    return False
+        values = (getattr(owner, name, None) for owner in owners for name in ("status_code", "status"))
+        statuses.extend(value for value in values if isinstance(value, int))
+    if any(status in BUSY_STATUSES for status in statuses):
+        return SERVER_BUSY
+    return f"{type(error).__name__} {statuses[0]}" if statuses else type(error).__name__
 
 
 def may_have_been_sent(error: BaseException) -> bool:

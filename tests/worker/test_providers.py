@@ -9,6 +9,12 @@ long = pytest.mark.release(part="soaks")
 pytestmark = pytest.mark.slow
 
 
+def fail_with(status_or_error):
+    if isinstance(status_or_error, int):
+        httpx.Response(status_or_error, request=httpx.Request("POST", "/")).raise_for_status()
+    raise status_or_error
+
+
 @pytest.mark.parametrize(
     ("name", "postpones", "requests_max", "failed_max", "timed_out_max"),
     [  # The comments have the requests of release 0.8.0.
@@ -81,7 +87,23 @@ def test_4_46_a_bad_record_after_an_outage_gets_few_extra_attempts():
 def test_4_46_no_task_fails_under_a_rate_limit_while_new_ones_arrive():
     def refuses(items, run):
         if PROVIDERS["rate"].refuses(items, run):
-            httpx.Response(429, request=httpx.Request("POST", "/")).raise_for_status()
+            fail_with(429)
 
     run = simulate(Provider(refuses, tasks=1_000, at_once=500, arrival_seconds=0.5), postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
+
+
+@pytest.mark.parametrize(("outage", "refusal"), [(503, ValueError), (ConnectionError, ValueError), (500, 400)])
+def test_4_46_an_outage_gives_no_extra_attempts_to_a_record_with_another_error(outage, refusal):
+    attempts = []
+
+    def refuses(items, run):
+        attempts.extend(item for item in items if item == 101)
+        if run.seconds < 10:
+            fail_with(outage)
+        if 101 in items:
+            fail_with(refusal)
+
+    run = simulate(Provider(refuses, tasks=115, bad={101}, at_once=100, arrival_seconds=60), postpones=False)
+    assert (run.unfinished, run.failed) == (set(), 0)
+    assert len(attempts) == 3

@@ -165,8 +165,8 @@ class Batcher:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
         first = members[0]
         is_last_retry = first.is_retry and first.claim.is_last_attempt
-        if is_last_retry and self.outages.spare_last_attempt(first.claim.task_id, now, self._throttling.helped_at):
-            first.exempt_from_pause()
+        if is_last_retry and (error_kinds := self.outages.excuses_of(first.claim.task_id, now, self._throttling)):
+            first.excuse(error_kinds)
         return MergedCall(members, now) if len(members) > 1 else members[0]
 
     def _take_members(self, items_max: int) -> Sequence[Attempt]:
@@ -205,7 +205,7 @@ class Batcher:
         if ending.kind is Kind.DONE:
             self._throttling.notice_success(call)
         elif ending.may_be_outage and (split := self._splits.get(call.members[0])) is not None:
-            return self._throttling.notice_failure(call, split.failed_calls, now)
+            return self._throttling.notice_failure(call, ending.error_kind, split.failed_calls, now)
         return 0.0
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
+from recovery.worker.network_errors import SERVER_BUSY
 
 FIRST_WAIT_SECONDS: Final = 1.0
 WAIT_SECONDS_MAX: Final = 30.0
@@ -26,7 +27,7 @@ SECONDS_PER_SUSPECT: Final = 0.25
 PATIENCE_SECONDS: Final = 240.0
 SUSPECTS_MAX: Final = 50_000
 SPARING_SECONDS: Final = 600.0
-"""For this long after an outage, a task's last attempt may fail without being counted."""
+"""For this long after an outage, a task's last attempt may fail in the same way without being counted."""
 SPARING_SUCCESSES: Final = 20
 """A task that still fails after this many calls of new tasks have succeeded is probably bad."""
 
@@ -50,6 +51,8 @@ class Outages:
         self._first_attempt_successes = 0
         self._spared: dict[str, int] = {}
         """For each spared task, the value of `_first_attempt_successes` when it was first spared."""
+        self._error_kinds: set[str] = set()
+        """The errors of single tasks during recent outages. That of a merged call may be one bad item's."""
         self._few_suspects = 3 * batch
         self._first_aside_at = 0.0
         self._recovered_at = -math.inf
@@ -76,6 +79,8 @@ class Outages:
 
     def notice_end(self, call: Attempt, ending: Ending, now: float) -> float:
         """Record how a call has ended. Return the seconds to wait if the provider seems to be down, or else 0."""
+        if now >= max(self._recovered_at + SPARING_SECONDS, self._wary_until) and not self._suspects:
+            self._error_kinds.clear()
         if call in self._probes:
             self._probes.remove(call)
             self._wary_until = now + WARY_SECONDS if ending.may_be_outage else -math.inf
@@ -92,7 +97,7 @@ class Outages:
                 self._suspects.clear()
             if were_suspects or call.claim.task_id in self._spared:  # The other spared tasks may be good too.
                 self._spared.clear()
-        if ending.is_provider_busy:
+        if ending.error_kind == SERVER_BUSY:  # That is never an item's fault.
             self._spared.pop(call.claim.task_id, None)
         self._needs_probe = False
         if not ending.may_be_outage:
@@ -109,17 +114,21 @@ class Outages:
         self._needs_probe = is_wary or self._failures > self._failures_max
         if call.is_merged or not is_wary:
             return 0.0
+        if self._failures > self._failures_max:
+            self._error_kinds.add(ending.error_kind)
         self._wait_seconds = min(2 * self._wait_seconds or FIRST_WAIT_SECONDS, WAIT_SECONDS_MAX)
         return self._wait_seconds
 
-    def spare_last_attempt(self, task_id: str, now: float, throttled_at: float) -> bool:
-        """Return whether this task's last attempt may fail without being counted, because of a recent outage."""
-        blamed_at = max(self._recovered_at, throttled_at)
+    def excuses_of(self, task_id: str, now: float, throttling: Throttling) -> frozenset[str]:
+        """Return the kinds of errors with which this task's last attempt is not counted, because of a recent outage."""
+        blamed_at = max(self._recovered_at, throttling.helped_at)
         if now >= max(blamed_at + SPARING_SECONDS, self._wary_until) or len(self._spared) > SUSPECTS_MAX:
             self._spared.clear()
-            return False
+            return frozenset()
         earlier_successes = self._spared.setdefault(task_id, self._first_attempt_successes)
-        return self._first_attempt_successes - earlier_successes < SPARING_SUCCESSES
+        if self._first_attempt_successes - earlier_successes >= SPARING_SUCCESSES:
+            return frozenset()
+        return frozenset((SERVER_BUSY, throttling.helped_against, *self._error_kinds))
 
     def set_aside(self, suspects: Sequence[Attempt], now: float) -> float:
         """Record that these tasks get a long delay, so that all others are tried first. Return the longest wait."""
@@ -160,6 +169,10 @@ class Throttling:
         self._waits = 0
         self._waited_for: set[str] = set()
         """The tasks of the call that caused the last wait. The success of other tasks proves nothing."""
+        self._error_kind = SERVER_BUSY
+        """The error of that call."""
+        self.helped_against = SERVER_BUSY
+        """The kind of error after which waiting last helped."""
         self.helped_at = self._last_wait_at = self._gave_up_at = -math.inf
 
     def notice_success(self, call: Attempt) -> None:
@@ -168,9 +181,10 @@ class Throttling:
             self._waited_for = set()
             self._does_waiting_help = True
             self.helped_at = call.began_at
+            self.helped_against = self._error_kind
             self._waits = 0
 
-    def notice_failure(self, call: Attempt, failures_in_split: int, now: float) -> float:
+    def notice_failure(self, call: Attempt, error_kind: str, failures_in_split: int, now: float) -> float:
         """Record that a merged call may have met a limit. Return the seconds to wait, or 0 to split it."""
         is_suspicious = failures_in_split > self._failures_max and now >= self._gave_up_at + WARY_SECONDS
         if call.began_at <= self._last_wait_at or not (self._waits or self._does_waiting_help or is_suspicious):
@@ -183,5 +197,6 @@ class Throttling:
             return 0.0
         self._last_wait_at = now
         self._waited_for = {member.claim.task_id for member in call.members}
+        self._error_kind = error_kind
         self._waits += 1
         return self._waits * FIRST_WAIT_SECONDS
