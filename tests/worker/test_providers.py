@@ -1,6 +1,6 @@
 """A function with `batch=` against providers in trouble (clause 4.46), compared with release 0.8.0."""
 
-import httpx
+import httpx2
 import pytest
 
 from tests.worker.providers import PROVIDERS, Provider, simulate
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 def fail_with(status_or_error):
     if isinstance(status_or_error, int):
-        httpx.Response(status_or_error, request=httpx.Request("POST", "/")).raise_for_status()
+        httpx2.Response(status_or_error, request=httpx2.Request("POST", "/")).raise_for_status()
     raise status_or_error
 
 
