@@ -85,13 +85,10 @@ class _Update:
 
     def settled_among(self, changes: set[_Change]) -> set[_Change]:
         """Return the changes that the statement saves, and the earlier values of the same attributes."""
-        settled = set()
-        places = set()
-        for change in sorted(changes, key=lambda change: change.step, reverse=True):
-            if change.assignment and (change.assignment.place in places or self.saves(change.assignment)):
-                settled.add(change)
-                places.add(change.assignment.place)
-        return settled
+        in_order = sorted(changes, key=lambda change: change.step)
+        places = {change: change.assignment.place for change in in_order if change.assignment}
+        last_saved_steps = {place: change.step for change, place in places.items() if self.saves(change.assignment)}
+        return {change for change, place in places.items() if change.step <= last_saved_steps.get(place, -1)}
 
 
 class StepWrites:
