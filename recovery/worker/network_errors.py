@@ -37,7 +37,7 @@ CONNECTING: Final = {
 CLIENT_PACKAGES: Final = {*CLASSES, *sys.stdlib_module_names, "httpcore", "httpcore2", "anyio", "aiohappyeyeballs"}
 BUSY_STATUSES: Final = (429, 503, 529)
 SERVER_BUSY: Final = "server busy"
-"""The kind of all errors that say that a server is rate limiting or overloaded."""
+"""What `kind_of_error` returns if the server is rate limiting or overloaded."""
 
 
 def kind_of_error(error: BaseException) -> str:

@@ -52,7 +52,7 @@ class Outages:
         self._spared: dict[str, int] = {}
         """For each spared task, the value of `_first_attempt_successes` when it was first spared."""
         self._error_kinds: set[str] = set()
-        """The errors of single tasks during recent outages. That of a merged call may be one bad item's."""
+        """The kinds of errors in recent outages. Merged calls are left out, because one bad item can fail them."""
         self._few_suspects = 3 * batch
         self._first_aside_at = 0.0
         self._recovered_at = -math.inf
@@ -120,7 +120,7 @@ class Outages:
         return self._wait_seconds
 
     def excuses_of(self, task_id: str, now: float, throttling: Throttling) -> frozenset[str]:
-        """Return the kinds of errors with which this task's last attempt is not counted, because of a recent outage."""
+        """Return the kinds of errors that will not use up this task's last attempt, because of a recent outage."""
         blamed_at = max(self._recovered_at, throttling.helped_at)
         if now >= max(blamed_at + SPARING_SECONDS, self._wary_until) or len(self._spared) > SUSPECTS_MAX:
             self._spared.clear()
@@ -172,7 +172,7 @@ class Throttling:
         self._error_kind = SERVER_BUSY
         """The error of that call."""
         self.helped_against = SERVER_BUSY
-        """The kind of error after which waiting last helped."""
+        """The most recent kind of error that went away after a wait."""
         self.helped_at = self._last_wait_at = self._gave_up_at = -math.inf
 
     def notice_success(self, call: Attempt) -> None:
