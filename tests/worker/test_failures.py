@@ -4,6 +4,7 @@ import asyncio
 import random
 import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 import pytest
@@ -11,7 +12,7 @@ import sentry_sdk
 from sentry_sdk.transport import Transport
 
 from recovery import App, Backoff, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
-from recovery.handlers import should_stop
+from recovery.handlers import raise_if_interrupted, should_stop
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -349,6 +350,25 @@ def test_4_28_a_hook_does_not_inherit_the_timeout_of_its_handler(shop, clock, sl
     shop.send(export.message())
     Worker(shop, app, slots=slots).run(drain=True)
     assert seen == [(TimeoutError, False)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("checks", "state"), [(False, "done"), (True, "failed")])
+def test_4_13_a_late_result_that_no_signal_could_prevent_gets_a_warning(shop, clock, caplog, checks, state):
+    app = App()
+
+    @app.task(timeout_seconds=1, max_attempts=1)
+    def export():
+        clock.advance(1)
+        wait_for(should_stop)
+        if checks:
+            raise_if_interrupted()
+
+    ack = shop.send(export.message())
+    with ThreadPoolExecutor() as threads:
+        threads.submit(Worker(shop, app).run, drain=True).result()
+    assert shop.task(ack.task_id).state == state
+    assert ("returned after its timeout" in caplog.text) == (state == "done")
 
 
 def test_workers_leave_the_seeded_random_generator_of_a_handler_alone(database_url):
