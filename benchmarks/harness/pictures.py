@@ -12,11 +12,13 @@ from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure, SubFigure
 
-from .measure import ONE_TRANSACTION, STAGES, Point, cell, two_digits
+from .measure import LABELS, ONE_TRANSACTION, STAGES, Point, cell, two_digits
 
 COLOURS = {"SQLite": "#d9762b", "PostgreSQL": "#2f6fb0", "PostgreSQL in a container": "#7fb0dc"}
 STAGE_COLOURS = ("#1f4e79", "#2f6fb0", "#5b8fc4", "#7a3f10", "#b3601f", "#d9762b")
 OURS, OTHERS = "#2f6fb0", "#b5b5b5"
+LABEL_BOX = {"facecolor": "white", "edgecolor": "none", "pad": 1}
+"""Keeps a reference line from running through a bar's label."""
 STYLE: dict[Any, Any] = {
     "font.size": 10,
     "axes.spines.top": False,
@@ -242,6 +244,11 @@ def _peers_panel(point: Point) -> str:
     return slots + (f", handlers wait {point['handler_ms']} ms" if point["handler_ms"] else "")
 
 
+def _bar_name(point: Point, template: str) -> str:
+    """Fill in the template with the same names that the report's table shows."""
+    return template.format_map({column: LABELS.get(str(value), value) for column, value in point.items()})
+
+
 def _bar_text(point: Point, column: str, panel: list[Point]) -> str:
     """Another queue's bar also says how long ours is beside it."""
     ours = next((other[column] for other in panel if _is_ours(other)), None)
@@ -336,8 +343,8 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
         ranked = own[::-1] if column == "ratio" else sorted(own, key=lambda point: point[column])
         values = [point[column] for point in ranked]
         colours = [OURS if _is_ours(point) else OTHERS for point in ranked]
-        bars = axes.barh([label.format_map(point) for point in ranked], values, color=colours)
-        axes.bar_label(bars, [_bar_text(point, column, own) for point in ranked], padding=3)
+        bars = axes.barh([_bar_name(point, label) for point in ranked], values, color=colours)
+        axes.bar_label(bars, [_bar_text(point, column, own) for point in ranked], padding=3, bbox=LABEL_BOX)
         if column == "ratio":
             axes.axvline(1, color=OTHERS, linestyle=":", zorder=0)
         axes.margins(x=0.55 if column != "ratio" and any("ratio" in point for point in points) else 0.12)

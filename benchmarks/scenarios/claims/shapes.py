@@ -23,7 +23,7 @@ from recovery.model.queue_limits import RUNNING_MAX
 
 from ...harness import rows, server
 from ...harness.databases import DAY_SECONDS, Database, Tables
-from ...harness.measure import TURNS, Point, Sizes, in_turns, medians, say
+from ...harness.measure import TURNS, Point, Sizes, cell, in_turns, medians, say
 from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
 from .competing import round_trips, started, warm_up
@@ -116,7 +116,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
                     row = {"shape": shape, "worker": kind, "workers": processes * plan.threads, "batch": batch}
                     points = [{"database": database.name, **row, **turn} for turn in _compare(sides, kind, plan, sizes)]
                     ratio = medians(points)[0]["ratio"]
-                    say(f"{database.name}, {shape}, {row['workers']} x {kind}: {ratio:.2f} of the baseline")
+                    say(f"{database.name}, {shape}, {row['workers']} x {cell(kind)}: {ratio:.2f} of the baseline")
                     yield from points
 
 
