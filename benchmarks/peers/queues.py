@@ -18,6 +18,7 @@ from pathlib import Path
 import recovery
 from recovery import Misconfigured
 from recovery.compat.releases import RELEASES
+from recovery.system import fcntl
 
 from ..harness import conda
 from ..harness.databases import Database
@@ -210,10 +211,14 @@ def _node(peer: Peer) -> tuple[str, Path]:
 
 def _install_once(peer: Peer, contents: Sequence[str], commands: Iterable[list[str]], **variables: str) -> None:
     """Run the commands, unless the queue's folder already has these contents."""
-    installed, wanted = peer.folder / "installed", " ".join(contents)
-    if not installed.exists() or installed.read_text() != wanted:
+    installed = peer.folder / "installed"
+    wanted = " ".join(contents)
+    peer.folder.mkdir(parents=True, exist_ok=True)
+    with Path(f"{peer.folder}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another run would clear the folder in the middle of this installation.
+        if installed.exists() and installed.read_text() == wanted:
+            return
         say(f"Installing {' '.join(peer.packages)}")
-        peer.folder.mkdir(parents=True, exist_ok=True)
         for command in commands:
             subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=True)
         installed.write_text(wanted)
