@@ -13,7 +13,7 @@ import urllib3
 
 from recovery import Queue
 from recovery.model.messages import FUNCTION_KEY
-from tests.plugins.commands import ROOT, wait_for
+from tests.plugins.commands import PATIENCE_SECONDS, ROOT, wait_for
 from tests.plugins.databases import only_sqlite
 from tests.plugins.windows import IS_WINDOWS
 
@@ -107,7 +107,7 @@ def queue(database_url):
 
 
 def ended(process):
-    output = process.communicate(timeout=60)[0]
+    output = process.communicate(timeout=PATIENCE_SECONDS)[0]
     return process.returncode, output
 
 

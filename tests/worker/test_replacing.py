@@ -125,6 +125,7 @@ def test_4_14_a_stuck_thread_does_not_cut_its_neighbours_short(command, queue):
     pay = queue.send("default", {"recovery:function": "pay"}).task_id
     hang = queue.send("mail", {"recovery:function": "hang"}, max_attempts=1).task_id
     command.start("work", "--app", "shop:app", "--grace", 0.1)
+    wait_for(lambda: queue.task(pay).fence)  # The limit below excludes the start, which is slow under Wine.
     assert queue.wait(pay, 30).state == "done"
     assert queue.wait(hang, 30).reason == "timed out after 0.1 s"
 
