@@ -29,7 +29,7 @@ from tests.plugins.windows import IS_WINDOWS
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_SECONDS = 180.0 if IS_WINDOWS else 60.0
-"""How long a test waits before it takes a command to be stuck. Under Wine, each process can take 15 s to start."""
+"""How long a test waits for a command or a condition. Under Wine, each process can take 15 s to start."""
 SHORT_LEASE_SECONDS = 5
 """For a test that has to wait for a real lease. A busy machine can outlast a shorter one."""
 HANDLERS = '''
