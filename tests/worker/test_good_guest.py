@@ -73,6 +73,14 @@ def in_copy(url, tmp_path, query="SELECT state FROM tasks ORDER BY number"):
         return [value for (value,) in database.execute(query)]
 
 
+def is_open(connection):
+    try:
+        connection.cursor()
+    except sqlite3.ProgrammingError:
+        return False
+    return True
+
+
 @only_sqlite
 def test_9_30_after_a_stop_the_file_has_what_the_tasks_and_the_stop_hooks_wrote(app, database_url, tmp_path, caplog):
     export = app.task(lambda: None, name="export")
@@ -92,6 +100,30 @@ def test_9_30_a_thread_that_ends_after_the_stop_is_in_the_file_too(app, database
     may_end.set()
     wait_for(lambda: not any(thread.name == "recovery-scheduler" for thread in threading.enumerate()))
     assert in_copy(database_url, tmp_path) == ["done"]
+
+
+@pytest.mark.slow
+@only_sqlite
+@pytest.mark.parametrize("is_closed_before", [True, False], ids=["before", "meanwhile"])
+def test_9_30_the_checkpoint_leaves_no_connection_of_a_closed_queue_open(app, is_closed_before):
+    app.task(lambda: None, name="export")
+    queue = app.database.current_queue()
+    connections = set()
+    has_stopped = threading.Event()
+    app.on_stop(has_stopped.set)
+    if is_closed_before:
+        app.on_stop(queue.close)
+
+    @sa.event.listens_for(queue.engine, "checkout")
+    def close_during_checkpoint(connection, *_):
+        if has_stopped.is_set():
+            connections.add(connection)
+            queue.close()
+
+    with EmbeddedWorker(app):
+        pass
+    assert connections
+    wait_for(lambda: not any(map(is_open, connections)))  # The connection that watched for tasks closes a moment later.
 
 
 @pytest.mark.slow
