@@ -364,3 +364,22 @@ def test_9_1_the_samples_since_0_8_0(empty_url, release):
     with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
         ticket = run_request(queue, app_of(support=support), expected["ticket"], answers={"clerk": "yes"})
         assert json.loads(ticket.result) == {"look_up": "lost", "refund": "yes"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", releases_since("0.9.0"))
+def test_9_1_the_samples_since_0_9_0(empty_url, release):
+    """A long job goes on at its stored position."""
+    app = recovery.App(principal="agent-a")
+    pages = []
+
+    @app.task(queue="imports")
+    def read_pages(source: str, page: int = 1):
+        pages.append(page)
+        return recovery.NextChunk(page=page + 1) if page < 4 else source
+
+    expected = samples.load(release, empty_url)
+    migrate(empty_url)
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 10), principal="agent-a") as queue:
+        assert run_request(queue, app, expected["job"]).result == "crm"
+    assert pages == [3, 4]
