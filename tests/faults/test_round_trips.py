@@ -129,6 +129,7 @@ def test_9_17_the_loop_of_a_repository_has_five_round_trips(database_url):
 def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
     """The example of the README: a request that sends, and a function with one statement. Both count their notice."""
     monkeypatch.setattr("recovery.storage.backends.postgresql.notify.NOTICES_MAX", 1000)
+    monkeypatch.setattr("recovery.worker.sessions.checkouts.TRUST_SECONDS", 60)
     with relaying(Tables(database_url)) as relay, Queue.open(relay.url, principal="me") as queue:
         engine = sa.create_engine(relay.url.replace("postgresql:", "postgresql+psycopg:"))
         app = App(session=sessionmaker(engine), principal="me")
@@ -148,7 +149,7 @@ def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
         Worker(queue, app).run(drain=True)
         engine.dispose()
     assert min(requests) == 2 + 4  # The request has a BEGIN and a COMMIT anyway.
-    assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 8 + 1
+    assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 7 + 1
 
 
 @only_postgresql

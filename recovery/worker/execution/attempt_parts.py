@@ -158,7 +158,7 @@ class SessionUse:
 
     guard: SessionGuard | None = None
     pinged_engine: Engine | None = None
-    """The engine of the function's session, if its connections must be pinged before use."""
+    """The engine of the function's session, if its connections may need a ping before use."""
     has_sent_commit = False
     """Whether the worker tried to commit the function's session. If so, only the task's row shows the outcome."""
     answer: Updated | None = None
@@ -177,7 +177,7 @@ class SessionUse:
     """The connections that the handler checked out of a pool. They are tracked only for handlers that take steps."""
 
     def ping_connections_of(self, engine: Engine) -> None:
-        """Test each connection of this engine before the attempt uses it."""
+        """Test each connection of this engine before the attempt uses it, unless it has just committed a task."""
         self.pinged_engine = engine
 
     def open(self, guard: SessionGuard) -> None:

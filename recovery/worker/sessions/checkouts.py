@@ -1,0 +1,72 @@
+"""Prepares each connection that a task or a hook takes from one of the application's pools (clause 4.26(h))."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from functools import cache
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery import handlers
+from recovery.storage.backends.postgresql.begin import IN_TRANSACTION
+from recovery.storage.backends.postgresql.poolers import stop_preparing_if_pooled
+from recovery.storage.callers import sqlalchemy_internals
+from recovery.worker.execution.attempt import Attempt
+
+TRUST_SECONDS: Final = 0.1
+"""For how long a connection needs no ping after it has committed a task."""
+_COMMITTED_AT: Final = "recovery.committed_at"
+
+_is_worker_process = threading.Event()
+_last_loss_at = -math.inf
+"""When any pool of this process last discarded a broken connection. Any thread may write it."""
+
+
+def guard_all_connections() -> None:
+    """In a process that only runs tasks, also protect the connections of hooks and thread pools from a pooler."""
+    _is_worker_process.set()
+    listen_to_checkouts()
+
+
+@cache
+def listen_to_checkouts() -> None:
+    """Prepare each connection that a task or a hook takes from a pool."""
+    sa.event.listen(sa.Pool, "checkout", _before_task_uses)
+    sa.event.listen(sa.Pool, "invalidate", _record_loss)
+
+
+def record_commit(connection: sa.Connection) -> None:
+    """Record that a connection is committing a task. Call this before the commit returns it to its pool."""
+    connection.info[_COMMITTED_AT] = time.monotonic()
+
+
+def _record_loss(*_: object) -> None:
+    global _last_loss_at
+    _last_loss_at = time.monotonic()
+
+
+def _before_task_uses(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
+    """Make a connection safe behind a pooler. If it is for a task's session, also test it, as `pool_pre_ping` does."""
+    attempt = handlers.current.get()
+    if not (isinstance(attempt, Attempt) or _is_worker_process.is_set()):
+        return
+    engine = attempt.session.pinged_engine if isinstance(attempt, Attempt) and _needs_ping(pooled, attempt) else None
+    try:
+        stop_preparing_if_pooled(driver, pooled.info)
+        if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):
+            info = getattr(pooled.driver_connection, "info", None)
+            # A `connect` listener may have just used this connection, and psycopg cannot ping in a transaction.
+            if info is None or info.transaction_status != IN_TRANSACTION:
+                engine.dialect.do_ping(driver)
+    except Exception as error:
+        raise sa.exc.InvalidatePoolError("The connection was lost.") from error  # The pool will reconnect.
+
+
+def _needs_ping(pooled: sa.PoolProxiedConnection, attempt: Attempt) -> bool:
+    """Return False only if the connection has just worked, and the task could be tried again if it were dead."""
+    trusted_since = max(_last_loss_at, time.monotonic() - TRUST_SECONDS)
+    is_trusted = pooled.info.get(_COMMITTED_AT, -math.inf) > trusted_since
+    return not is_trusted or attempt.claim.is_last_attempt  # A last attempt never shares a batch's call.
