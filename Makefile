@@ -161,10 +161,10 @@ LAST_RELEASE := --earlier 0.9.0
 
 baselines: setup ## measure all published figures again, also in Docker, in about four hours
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
-	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
+	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench senders --sqlite --rounds 3 $(PUBLISHED)
-	$(BIN)/recovery bench contention --sqlite --container --rounds 3 $(PUBLISHED)
+	$(BIN)/recovery bench contention --sqlite --container --delay-ms 10 --workers 1,8,16,32 --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)

@@ -19,8 +19,9 @@ from recovery import Misconfigured, Queue
 from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 
 from . import handlers, probes
+from .cpu import CpuMeter
 from .databases import LEASE_SECONDS, Tables, store, unique_name
-from .measure import cpu_use, percentile_ms
+from .measure import percentile_ms
 from .workers import Plan, TasksWrong, claim_times, write_lock_wait
 
 POLL_SECONDS = 0.05
@@ -46,13 +47,18 @@ class Command:
         """Let the workers run so many new tasks, and return the figures."""
         after = self.fill(count)
         started = time.monotonic()
-        with cpu_use() as cpu:
+        meter = CpuMeter()
+        with meter.running():
             self.empty(after, count)
-        return self.figures(after, count) | (self._claim_figures(started) | cpu if self.plan.times_claims else {})
+        figures = self.figures(after, count)
+        if not self.plan.times_claims:
+            return figures
+        exchanges = probes.exchanges_since(self.exchanges_file, started)
+        return figures | self._claim_figures(exchanges) | meter.figures(count, exchanges)
 
-    def _claim_figures(self, since: float) -> dict[str, float]:
+    def _claim_figures(self, exchanges: list[probes.Timed]) -> dict[str, float]:
         """Work was waiting from the end of the first successful claim until the start of the last one."""
-        claims = [timed for timed in probes.exchanges_since(self.exchanges_file, since) if timed.asked]
+        claims = [timed for timed in exchanges if timed.asked]
         full = [timed for timed in claims if timed.claimed]
         first, last = min(timed.finished for timed in full), max(timed.started for timed in full)
         empty_count = sum(not timed.claimed and first < timed.started and timed.finished < last for timed in claims)

@@ -10,13 +10,15 @@ from .measure import Sizes
 ROUND_SECONDS = {
     "contention": (75, 360),
     "distant": (0, 180),
-    "example": (20, 180),
+    "example": (20, 420),
+    "same-handler": (0, 240),
     "fleet": (0, 300),
     "peers": (90, 180),
     "shapes": (90, 180),
 }
 """Roughly how long one round with the usual sizes takes on two cores: on SQLite, and on PostgreSQL."""
 OTHER_SECONDS = (30, 30)
+SECONDS_PER_DELAY_MS = 6
 
 
 def round_seconds(scenario: str, databases: Sequence[Database], sizes: Sizes) -> float:
@@ -24,6 +26,8 @@ def round_seconds(scenario: str, databases: Sequence[Database], sizes: Sizes) ->
     if scenario == "steady":
         return 60 * sizes.minutes * len(databases)
     sqlite, postgresql = ROUND_SECONDS.get(scenario, OTHER_SECONDS)
+    if scenario in ("contention", "distant") and not sizes.seconds:
+        postgresql += SECONDS_PER_DELAY_MS * (sizes.delay_ms - Sizes.delay_ms)
     scale = sizes.seconds or sizes.tasks / Sizes.tasks
     # About half of the usual time goes into starting processes, however many tasks there are.
     return sum(sqlite if database.is_sqlite else postgresql for database in databases) * (1 + scale) / 2

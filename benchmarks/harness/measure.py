@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
-import os
 import sys
 import textwrap
 import time
@@ -26,9 +24,10 @@ ROUNDS_MIN = 3
 COLUMNS = 80
 ONE_TRANSACTION = " (1 tx)"
 """Ends the name of a loop that finishes a task and claims the next in one transaction."""
+DISTANT_WORK = "real recovery work"
 LABELS = {
     "loop": "Queue",
-    "real recovery work": "recovery work",
+    DISTANT_WORK: "recovery work",
     "real TaskRepository": "TaskRepository",
     f"real TaskRepository{ONE_TRANSACTION}": f"TaskRepository{ONE_TRANSACTION}",
 }
@@ -54,6 +53,7 @@ class Sizes:
 
     processes: tuple[int, ...] = (1, 2, 4, 8)
     workers: tuple[int, ...] = (1, 8, 32, 64)
+    delay_ms: int = 5
     tasks: int = 2000
     rows: int = 100_000
     only: tuple[str, ...] = ()
@@ -89,27 +89,6 @@ def in_turns(*measurements: Callable[[], R]) -> Iterator[list[R]]:
         yield [measure() for measure in measurements[::order]][::order]
 
 
-@contextlib.contextmanager
-def cpu_use() -> Iterator[dict[str, float]]:
-    """After the block, the dictionary says how busy this machine's cores were. It stays empty except on Linux."""
-    figures: dict[str, float] = {}
-    idle_before, total_before = _cpu_ticks()
-    yield figures
-    idle, total = _cpu_ticks()
-    if total > total_before:
-        figures["cpu_percent"] = 100 - 100 * (idle - idle_before) / (total - total_before)
-
-
-def _cpu_ticks() -> tuple[int, int]:
-    """The idle time, with that spent waiting for a disk, and the total time of the cores that this process may use."""
-    if sys.platform != "linux":
-        return 0, 0
-    cores = {f"cpu{number}" for number in os.sched_getaffinity(0)}
-    lines = map(str.split, Path("/proc/stat").read_text().splitlines())
-    ticks = [list(map(int, fields[:8])) for name, *fields in lines if name in cores]
-    return sum(core[3] + core[4] for core in ticks), sum(map(sum, ticks))
-
-
 def two_digits(value: float) -> str:
     """A measured value with two significant digits, and at most two decimals.
 
@@ -121,8 +100,14 @@ def two_digits(value: float) -> str:
     return f"{value:.1f}" if abs(rounded) >= 1 else f"{value:.2f}"
 
 
+class Marked(float):
+    """A measured value that a table shows with an asterisk."""
+
+
 def cell(value: object) -> str:
     """A value as it stands in a table. A count has no decimals."""
+    if isinstance(value, Marked):
+        return f"{cell(float(value))}*"
     if isinstance(value, float):
         return two_digits(value).partition(".")[0] if value.is_integer() else two_digits(value)
     if value is None:

@@ -12,7 +12,8 @@ from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure, SubFigure
 
-from .measure import LABELS, ONE_TRANSACTION, STAGES, Point, cell, two_digits
+from . import cpu
+from .measure import DISTANT_WORK, LABELS, ONE_TRANSACTION, STAGES, Point, Sizes, cell, two_digits
 
 COLOURS = {"SQLite": "#d9762b", "PostgreSQL": "#2f6fb0", "PostgreSQL in a container": "#7fb0dc"}
 STAGE_COLOURS = ("#1f4e79", "#2f6fb0", "#5b8fc4", "#7a3f10", "#b3601f", "#d9762b")
@@ -65,7 +66,6 @@ WORKER_COLOURS = {
     "optimistic update": "#d9a02b",
     "plain SKIP LOCKED": "#2e8b57",
     "plain FOR UPDATE": "#c0392b",
-    "real recovery work": "#1f4e79",
 }
 LOOPS = ("loop", "TaskRepository")
 LINES = {
@@ -82,6 +82,7 @@ LINES = {
 }  # fmt: skip
 BARS = {
     "peers": ("tasks_processed_per_second", "{queue}", "{database}, {panel}: tasks per second"),
+    "same-handler": ("tasks_per_second", "{queue}", "{handler}, slots: {slots}, tasks per second on {database}"),
     "shapes": ("ratio", "{shape}: {workers} x {worker}, batch {batch}", "{database}: share of the baseline's speed"),
     "strategies": ("tasks_per_second", "{strategy}", "{database}, workers: {workers}: tasks per second"),
     "floor": ("ratio", "{work}", "{database}: share of the speed of plain SQL"),
@@ -152,7 +153,8 @@ def _contention(figure: Figure, points: list[Point]) -> None:
     near = [point for point in points if point not in distant]
     # Large batches would dwarf the rest.
     near = [point for point in near if point.get("worker", "loop") not in LOOPS or point["batch"] == 1] or near
-    rows = [(_distant_row, own) for own in _grouped(distant, "{database}").values()]
+    distant = [{"added_delay_ms": Sizes.delay_ms} | point for point in distant]  # Older reports do not have it.
+    rows = [(_distant_row, own) for own in _grouped(distant, "{database} {added_delay_ms}").values()]
     rows += [(_near_row, own) for own in _grouped(near, "{database}").values()]
     heights = [3.8 if draw_row is _distant_row else 2.9 for draw_row, _ in rows]
     figure.set_size_inches(11, 0.5 + sum(heights))
@@ -167,21 +169,35 @@ def _distant_row(part: SubFigure, points: list[Point]) -> None:
     distance_ms = median(point["round_trip_ms"] for point in points)
     heading = f"{points[0]['database']}, {distance_ms:.0f} ms away, with handlers that wait 20 ms (both simulated)"
     part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
-    rates, waits = part.subplots(1, 2, width_ratios=(2, 1))
-    # Where a loop was measured both ways, show the one that works like `recovery work`.
+    rates, waits, batches = part.subplots(1, 3, width_ratios=(2, 1, 1.1))
     rows = _grouped(points, "{worker}")
+    _batches_panel(batches, rows.pop(DISTANT_WORK, []))
+    # Where a loop was measured both ways, show the faster one.
     lines = {
         cell(name).removesuffix(ONE_TRANSACTION): own
         for name, own in rows.items()
         if name + ONE_TRANSACTION not in rows
     }
+    ranked = sorted(lines.items(), key=lambda line: -line[1][-1]["tasks_per_second"])
+    lines = {f"{name}: {two_digits(own[-1]['tasks_per_second'])}": own for name, own in ranked}
     _workers_panel(rates, lines, "tasks_per_second")
     _workers_panel(waits, lines, "lock_wait_percent")
-    for axes in (rates, waits):
-        axes.set_xlabel("workers, or slots of recovery work")
-    labels = [f"{name}: {two_digits(own[-1]['tasks_per_second'])}" for name, own in lines.items()]
-    title = "One transaction finishes and claims" if len(lines) < len(rows) else None
-    rates.legend(labels, loc="upper left", title=title, alignment="left")
+    rates.legend(loc="upper left", title="One task in each claim", alignment="left")
+
+
+def _batches_panel(axes: Axes, points: list[Point]) -> None:
+    """Show `recovery work` apart, because each of its claims takes several tasks."""
+    names = [f"{point['workers']}\n({point['batch']})" for point in points]
+    bars = axes.bar(names, [point["tasks_per_second"] for point in points], color=OTHERS)
+    labels = [two_digits(point["tasks_per_second"]) + "\n(CPU limit)" * cpu.is_limited(point) for point in points]
+    axes.bar_label(bars, labels, padding=2)
+    axes.set_title(
+        "recovery work claims in batches:\ntasks per second, on its own scale", fontsize=10, fontweight="normal"
+    )
+    axes.set_xlabel("slots (batch size)")
+    axes.margins(y=0.15)
+    axes.yaxis.set_visible(False)
+    axes.spines.left.set_visible(False)
 
 
 def _near_row(part: SubFigure, points: list[Point]) -> None:
@@ -205,6 +221,9 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
         if line.endswith(ONE_TRANSACTION):
             markers = {"markersize": 6, "markerfacecolor": "white"}
         axes.plot(positions, [point[column] for point in shown], style, color=colour, label=line, **markers)
+    if limited := [point for own in lines.values() for point in own if column in point and cpu.is_limited(point)]:
+        positions = [counts.index(point["workers"]) for point in limited]
+        axes.plot(positions, [point[column] for point in limited], "kx", markersize=8, label=cpu.LIMITED)
     axes.set_title(CONTENTION[column], fontsize=10, fontweight="normal")
     axes.set_xticks(range(len(counts)), map(str, counts))
     axes.set(xlabel="workers", ylim=(-4, 100) if column.endswith("percent") else (0, 1.05 * axes.get_ylim()[1]))

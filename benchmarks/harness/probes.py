@@ -27,6 +27,8 @@ class Timed(NamedTuple):
     lock_seconds: float
     asked: float
     claimed: float
+    process_id: float
+    cpu_seconds: float
 
 
 class _Waits(threading.local):
@@ -70,7 +72,15 @@ def record_exchanges(file: str) -> None:
     def recorded(runtime: DatabaseRuntime, asked: Exchange) -> Exchanged:
         started, waited = time.monotonic(), lock_seconds()
         answer = exchange(runtime, asked)
-        timed = Timed(started, time.monotonic(), lock_seconds() - waited, len(asked.demands), len(answer.claims))
+        timed = Timed(
+            started,
+            time.monotonic(),
+            lock_seconds() - waited,
+            len(asked.demands),
+            len(answer.claims),
+            os.getpid(),
+            time.process_time(),
+        )
         os.write(descriptor, f"{' '.join(map(str, timed))}\n".encode())
         return answer
 

@@ -13,12 +13,25 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
+from operator import itemgetter
 from pathlib import Path
 
 import recovery
 
+from . import cpu
 from .databases import Database
-from .measure import COLUMNS, ONE_TRANSACTION, Point, cell, medians, medians_with_spread, percentile_ms, two_digits
+from .measure import (
+    COLUMNS,
+    DISTANT_WORK,
+    ONE_TRANSACTION,
+    Marked,
+    Point,
+    cell,
+    medians,
+    medians_with_spread,
+    percentile_ms,
+    two_digits,
+)
 
 SYNCS = 50
 GAP = "  "
@@ -34,7 +47,7 @@ class Section:
     description: str
     points: list[Point]
     terminal_columns: Sequence[str] = ()
-    """The measured values that a terminal shows, if not all."""
+    """The columns that a terminal shows, if not all."""
 
     @property
     def rows(self) -> list[Point]:
@@ -45,18 +58,38 @@ class Section:
 def _summary(section: Section) -> tuple[str, list[Point]]:
     """A caption, and the rates on the first database, with a column for each number of workers."""
     database = section.points[0]["database"]
-    is_distant = section.name == "distant"
+    rows = sorted((_marked(row) for row in section.rows if row["database"] == database), key=itemgetter("workers"))
+    most = rows[-1]["workers"]
     lines: dict[str, Point] = {}
-    for row in section.rows:
-        if row["database"] == database:
-            name = cell(row["worker"]) + ("" if is_distant or row["batch"] == 1 else f", batch {row['batch']}")
-            column = "1_worker" if row["workers"] == 1 else f"{row['workers']}_workers"
-            lines.setdefault(name, {"worker": name})[column] = float(row["tasks_per_second"])
+    for row in rows:
+        name = _summary_name(row, rows)
+        line = lines.setdefault(name, {"worker": name})
+        line["1_worker" if row["workers"] == 1 else f"{row['workers']}_workers"] = row["tasks_per_second"]
+        if row["workers"] == most and "cpu_ms_per_task" in row:
+            line["CPU_ms_per_task"] = row["cpu_ms_per_task"]
     caption = (
-        f"Tasks per second on {database}, with {'a simulated distance' if is_distant else 'no added delay'}. "
-        f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction.'
+        f"Tasks per second on {database}, with "
+        f"{'a simulated distance' if section.name == 'distant' else 'no added delay'}. "
+        "A claim takes one task, unless the row names a batch. "
+        f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction. '
+        "CPU time is that of the whole machine, with the most workers."
     )
-    return caption, [lines[name] for name in sorted(lines, key=str.lower)]
+    return caption, [lines[name] for name in sorted(lines, key=lambda name: (", batch" in name, name.lower()))]
+
+
+def _summary_name(row: Point, rows: Sequence[Point]) -> str:
+    if row["worker"] == DISTANT_WORK:  # Its batch grows with the number of workers.
+        return f"{cell(DISTANT_WORK)}, batch up to {max(other['batch'] for other in rows)}"
+    return cell(row["worker"]) + ("" if row["batch"] == 1 else f", batch {row['batch']}")
+
+
+def _marked(point: Point) -> Point:
+    """Return the point, with its rate marked if the CPU limited it."""
+    return point | {"tasks_per_second": Marked(point["tasks_per_second"])} if cpu.is_limited(point) else point
+
+
+def _footnotes(points: Sequence[Point]) -> list[str]:
+    return [cpu.FOOTNOTE] if any(_has(points, column, Marked) for column in _columns(points)) else []
 
 
 def prepare_folder(folder: Path) -> None:
@@ -76,19 +109,21 @@ def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion:
     if openings:
         document["other_scenarios"] = {section.name: section.points for section in openings}
     (folder / f"{main.name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    image = picture(folder, main.name, [row for section in sections for row in section.rows]).strip()
-    heading = f"# {title(main.name)}"
+    parts = [f"# {title(main.name)}"]
     if main.name in CONTENTION:
         caption, lines = _summary(sections[0])
-        parts = [heading, caption, table(lines), conclusion, image]
+        image = picture(folder, main.name, [row for section in sections for row in section.rows])
+        parts += [caption, table(lines), conclusion, image]
         for section in sections:
-            parts += [section.description.strip(), table(section.rows)]
+            parts += [section.description, table(section.rows)]
+        for section in openings if image else ():
+            picture(folder, section.name, section.rows)
     else:
-        parts = [image, heading, main.description.strip(), conclusion, table(main.rows)]
-    page = "\n\n".join(filter(None, [*parts, conditions])) + "\n"
+        parts.append(conclusion)
+        for section in sections:
+            parts += [picture(folder, section.name, section.rows), section.description, table(section.rows)]
+    page = "\n\n".join(part.strip() for part in [*parts, conditions] if part) + "\n"
     (folder / f"{main.name}.md").write_text(page, encoding="utf-8")
-    for section in openings if image else ():
-        picture(folder, section.name, section.rows)
 
 
 def picture(folder: Path, name: str, points: list[Point]) -> str:
@@ -109,11 +144,12 @@ def title(name: str) -> str:
 
 def table(points: Sequence[Point]) -> str:
     """A Markdown table with a row for each point."""
+    points = list(map(_marked, points))
     columns = _columns(points)
     lines = [[column.replace("_", " ") for column in columns]]
     lines += [["---" if _has(points, column, str) else "---:" for column in columns]]
     lines += [[cell(point.get(column)) for column in columns] for point in points]
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    return "\n\n".join(["\n".join(f"| {' | '.join(line)} |" for line in lines), *_footnotes(points)])
 
 
 def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> str:
@@ -124,16 +160,16 @@ def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> 
         parts += [_wrapped(caption), *_narrow_tables(lines)]
     for section in sections:
         parts += map(_wrapped, section.description.split("\n\n"))
-        rows = [_with_figures(row, section.terminal_columns) for row in section.rows]
+        rows = [_with_columns(_marked(row), section.terminal_columns) for row in section.rows]
         for database in dict.fromkeys(row["database"] for row in rows):
             parts += [f"{database}:", *_narrow_tables([row for row in rows if row["database"] == database])]
     return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"
 
 
-def _with_figures(point: Point, names: Sequence[str]) -> Point:
-    """The point with only these measured values, in this order. Without names it keeps all."""
-    keys = {name: value for name, value in point.items() if not isinstance(value, float)}
-    return keys | {name: point[name] for name in names or point if name in point}
+def _with_columns(point: Point, names: Sequence[str]) -> Point:
+    """The point with only its database and these columns, in this order. Without names it keeps all."""
+    names = names or sorted(point, key=lambda name: isinstance(point[name], float))
+    return {name: point[name] for name in ("database", *names) if name in point}
 
 
 def _wrapped(paragraph: str) -> str:
@@ -151,6 +187,7 @@ def _narrow_tables(points: Sequence[Point]) -> Iterator[str]:
             shown = []
         shown.append(column)
     yield "\n".join(_aligned(points, [*keys, *shown]))
+    yield from map(_wrapped, _footnotes(points))
 
 
 def _aligned(points: Sequence[Point], columns: Sequence[str]) -> list[str]:

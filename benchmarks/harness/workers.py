@@ -21,8 +21,9 @@ from recovery import Busy, Fenced, Queue
 from recovery.cli.commands.evaluation.children import child_environment
 
 from . import handlers, probes, server
+from .cpu import CpuMeter
 from .databases import Tables, store, unique_name
-from .measure import cpu_use, percentile_ms
+from .measure import percentile_ms
 from .plain_sql import PlainSql
 from .repositories import RepositoryClient
 
@@ -54,6 +55,7 @@ class Step:
     """This claim, and those before it that came back empty."""
     lock_seconds: float = 0.0
     process_id: int = field(default_factory=os.getpid)
+    cpu_seconds: float = field(default_factory=time.process_time)
 
 
 @dataclass(frozen=True)
@@ -93,7 +95,8 @@ class Loops:
         task_ids = store(self.queue, count, unique_name(), padding_bytes=self.plan.payload_bytes)
         if self.plan.strategy:  # The library's statements do not depend on statistics.
             server.vacuum(self.tables)
-        with cpu_use() as cpu:
+        meter = CpuMeter()
+        with meter.running():
             by_worker = self.steps()
         steps = [step for own in by_worker for step in own]
         check(self.queue, task_ids, [task_id for step in steps for task_id in step.task_ids], before)
@@ -102,7 +105,8 @@ class Loops:
         tries = fmean(step.tries for step in steps)
         if self.plan.strategy:
             figures["tries_per_claim"] = tries
-        return figures | {"empty_claims_percent": 100 - 100 / tries} | write_lock_wait(self.tables, steps) | cpu
+        figures["empty_claims_percent"] = 100 - 100 / tries
+        return figures | write_lock_wait(self.tables, steps) | meter.figures(count, steps)
 
     def steps(self) -> list[list[Step]]:
         """Work until no task is left, and return the steps of each thread."""

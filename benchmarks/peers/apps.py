@@ -1,9 +1,11 @@
 """The task functions that `recovery work --app` runs in the scenarios `example` and `fleet`."""
 
+import json
 import os
 import time
 
 import sqlalchemy as sa
+from order_handlers import committing_handler, handler_with_session, session_factory  # type: ignore[import-not-found]
 from sqlalchemy import orm
 from workloads import CONFIRM_ORDER, count_task, mark_start  # type: ignore[import-not-found]
 
@@ -52,6 +54,17 @@ def batch_shop() -> recovery.App:
     app = recovery.App(session=Session, principal="shop")
     function = {"all": confirm_all, "each": confirm_each}[os.environ["BENCH_FUNCTION"]]
     app.task(queue="orders", name="confirm", max_attempts=5, session=True, batch=100)(function)
+    return app
+
+
+def same_handler_shop() -> recovery.App:
+    """Return an App for the handler that BENCH_HANDLER describes."""
+    kind, slots, gets_session = json.loads(os.environ["BENCH_HANDLER"])
+    app = recovery.App(url=URL, principal="shop")
+    if gets_session:
+        app.task(name="confirm", session=session_factory(kind, URL, slots))(handler_with_session(kind, TASKS))
+    else:
+        app.task(committing_handler(kind, URL, slots, TASKS), name="confirm")
     return app
 
 

@@ -23,6 +23,7 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import parse_qsl, urlencode
 
 TASKS_WRONG = 3
 """The exit code if not every task is done."""
@@ -124,6 +125,23 @@ def counter(url: str, statement: str) -> Callable[[], int]:
 
     connection = psycopg.connect(url, autocommit=True)
     return lambda: int(connection.execute(statement).fetchone()[0])  # type: ignore[index]
+
+
+def connect_asyncpg(url: str, name: str = "sender", *, pool_size: int = 0) -> Any:
+    """Return an awaitable for one asyncpg connection, or for a pool of them."""
+    import asyncpg  # type: ignore[import-untyped]
+
+    async def skip_reset(_connection: object) -> None:
+        """By default, a pool resets a connection after each use, which costs a round trip."""
+
+    address, _, query = url.partition("?")
+    options = dict(parse_qsl(query))
+    if "hostaddr" in options:  # It leads to the benchmark's proxy, but asyncpg does not know it.
+        options["host"] = options.pop("hostaddr")
+    arguments = {"dsn": f"{address}?{urlencode(options)}", "server_settings": {"application_name": name}}
+    if pool_size:
+        return asyncpg.create_pool(**arguments, min_size=pool_size, max_size=pool_size, reset=skip_reset)
+    return asyncpg.connect(**arguments)
 
 
 def wait_until(condition: Callable[[], object], every_seconds: float = 0.005) -> None:

@@ -1,14 +1,25 @@
 """pgqueuer: fetches jobs in batches, over asyncpg. It runs on uvloop, as under its own command."""
 
 import asyncio
+import inspect
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
-from urllib.parse import parse_qsl, urlencode
 
 import asyncpg
 import uvloop
-from driver import CONNECTIONS, WORKERS_CONNECTIONS, Progress, counter, in_coroutines, latencies, mark, serving
+from driver import (
+    CONNECTIONS,
+    WORKERS_CONNECTIONS,
+    Progress,
+    connect_asyncpg,
+    counter,
+    in_coroutines,
+    latencies,
+    mark,
+    serving,
+)
 from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
 from pgqueuer.queries import Queries
@@ -29,21 +40,12 @@ from workloads import (
 )
 
 
-def connect(url, name="sender", using=asyncpg.connect, **settings):
-    """One connection, or a pool of them. asyncpg does not know `hostaddr`, which leads to the benchmark's proxy."""
-    address, _, query = url.partition("?")
-    options = dict(parse_qsl(query))
-    if "hostaddr" in options:
-        options["host"] = options.pop("hostaddr")
-    return using(f"{address}?{urlencode(options)}", server_settings={"application_name": name}, **settings)
-
-
 @contextmanager
 def sender(url):
     """Install the tables. Yield a function that runs coroutines, a connection, and pgqueuer's queries on it."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         run = runner.get_loop().run_until_complete
-        connection = run(connect(url))
+        connection = run(connect_asyncpg(url))
         queries = Queries(AsyncpgDriver(connection))
         run(queries.install())
         yield run, connection, queries
@@ -55,7 +57,7 @@ async def opened(url, pooled):
     if pooled:
         driver = AsyncpgPoolDriver(link := await asyncpg.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS))
     else:
-        driver = AsyncpgDriver(link := await connect(url))
+        driver = AsyncpgDriver(link := await connect_asyncpg(url))
     await Queries(driver).install()
     yield driver
     await link.close()
@@ -104,7 +106,7 @@ def serve(url):
     """The worker of `latency`, with the default settings."""
 
     async def run():
-        queuer = PgQueuer(AsyncpgDriver(await connect(url, "worker")))
+        queuer = PgQueuer(AsyncpgDriver(await connect_asyncpg(url, "worker")))
 
         @queuer.entrypoint("task")
         async def task(job):
@@ -115,15 +117,38 @@ def serve(url):
     uvloop.run(run())
 
 
-def backlog(url, tasks, batch=1, limit=None, pool_size=0, gathers=False, **options):
+def backlog(url, tasks, counts_connections=False, **form):
     count = backlog_size(tasks)
     with sender(url) as (run, connection, queries):
         run(connection.execute(CREATE_ORDERS))
         run(connection.execute(FILL_ORDERS.format(count=count)))
         run(queries.enqueue(["confirm"] * count, [b"%d" % order_id for order_id in range(count)], [0] * count))
-        form = {"batch": batch, "limit": limit, "pool_size": pool_size, "gathers": gathers}
-        with serving(__name__, "serve_backlog", tasks=tasks, **form) as worker:
-            yield from measure_backlog(url, worker, counter(url, UNCONFIRMED_ORDERS), tasks=tasks, **options)
+        with serving(
+            __name__, "serve_handler" if "handler" in form else "serve_backlog", tasks=tasks, **form
+        ) as worker:
+            unconfirmed = counter(url, UNCONFIRMED_ORDERS)
+            yield from measure_backlog(url, worker, unconfirmed, tasks=tasks, counts_connections=counts_connections)
+
+
+def serve_handler(url, tasks, handler, slots):
+    """The worker of `same-handler`. Its batches are the largest that its limit allows."""
+    from order_handlers import committing_handler  # The other scenarios do not load SQLAlchemy.
+
+    function = committing_handler(handler, url, slots, tasks)
+    is_async = inspect.iscoroutinefunction(function)
+
+    async def run():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(slots))
+        queuer = PgQueuer(AsyncpgDriver(await connect_asyncpg(url, "worker")))
+
+        @queuer.entrypoint("confirm")
+        async def confirm(job):
+            order_id = int(job.payload)
+            await (function(order_id) if is_async else asyncio.to_thread(function, order_id))
+
+        await queuer.qm.run(batch_size=slots // 2, max_concurrent_tasks=slots)
+
+    uvloop.run(run())
 
 
 class Gatherer:
@@ -147,18 +172,14 @@ class Gatherer:
         await self._pool.executemany(statement, rows)
 
 
-def serve_backlog(url, tasks, batch, limit, pool_size, gathers):
+def serve_backlog(url, tasks, batch=1, limit=None, pool_size=0, gathers=False):
     """The handler's UPDATE commits by itself, on the worker's one connection or on a pool for the handlers."""
 
-    async def skip_reset(connection):
-        """By default, a pool resets a connection after each use, which costs a round trip."""
-
     async def run():
-        driver = AsyncpgDriver(await connect(url, "worker"))
+        driver = AsyncpgDriver(await connect_asyncpg(url, "worker"))
         database = driver
         if pool_size:
-            sizes = {"min_size": pool_size, "max_size": pool_size}
-            database = await connect(url, "worker", asyncpg.create_pool, reset=skip_reset, **sizes)
+            database = await connect_asyncpg(url, "worker", pool_size=pool_size)
         if gathers:
             database = Gatherer(database)
         queuer = PgQueuer(driver)
@@ -206,7 +227,7 @@ def serve_fleet(url, processes, queues):
         await asyncio.sleep(call["hold_seconds"])
 
     async def run():
-        queuer = PgQueuer(AsyncpgDriver(await connect(url, "worker")))
+        queuer = PgQueuer(AsyncpgDriver(await connect_asyncpg(url, "worker")))
         for number in range(queues):
             queuer.entrypoint(f"queue-{number}")(hold)
         await queuer.qm.run()

@@ -52,8 +52,11 @@ class Peer:
 RECOVERY = Peer("recovery_adapter")
 EARLIER = Peer("recovery_adapter", is_earlier=True)
 PGQUEUER = Peer(
-    "pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.11", "psutil==7.2.2")
+    "pgqueuer_adapter",
+    "postgresql",
+    ("pgqueuer==1.6.0", "asyncpg==0.32.0", "sqlalchemy[asyncio]==2.1.10", "psycopg[binary]==3.3.11", "psutil==7.2.2"),
 )
+NO_QUEUE = Peer("loop_adapter", "postgresql", PGQUEUER.packages)
 PROCRASTINATE = Peer(
     "procrastinate_adapter",
     "postgresql",

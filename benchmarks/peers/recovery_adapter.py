@@ -1,5 +1,6 @@
 """recovery itself. Only its public API and its command are measured, so that an earlier release can run this too."""
 
+import json
 import os
 import statistics
 import sys
@@ -181,8 +182,8 @@ def latency(url, tasks):
         return latencies(worker, lambda: queue.send("default", {"sent_at": time.monotonic()}), tasks)
 
 
-def backlog(url, tasks, batch_function=None, slots=1, **options):
-    from apps import batch_shop, confirm, engine
+def backlog(url, tasks, batch_function=None, handler=None, gets_session=False, slots=1, **options):
+    from apps import batch_shop, confirm, engine, same_handler_shop
 
     def count_unconfirmed():
         with engine.connect() as connection:
@@ -194,14 +195,20 @@ def backlog(url, tasks, batch_function=None, slots=1, **options):
             connection.exec_driver_sql(CREATE_ORDERS)
             connection.exec_driver_sql(FILL_ORDERS.format(count=count))
         if batch_function:
+            app = "apps:batch_shop()"
             os.environ["BENCH_FUNCTION"] = batch_function
             function = batch_shop().tasks["confirm"]
             messages = [function.message([order_id]) for order_id in range(count)]
+        elif handler:
+            app = "apps:same_handler_shop()"
+            os.environ["BENCH_HANDLER"] = json.dumps([handler, slots, gets_session])
+            function = same_handler_shop().tasks["confirm"]
+            messages = [function.message(order_id) for order_id in range(count)]
         else:
+            app = "apps:shop"
             messages = [confirm.message(order_id) for order_id in range(count)]
         for first in range(0, count, SEND_ALL_MAX):
             queue.send_all(messages[first : first + SEND_ALL_MAX])
-        app = "apps:batch_shop()" if batch_function else "apps:shop"
         with Worker("-m", "recovery", "work", "--app", app, "--slots", str(slots), BENCH_TASKS=str(tasks)) as worker:
             yield from measure_backlog(url, worker, count_unconfirmed, tasks=tasks, **options)
         check_done(queue, count)

@@ -6,6 +6,7 @@ import random
 import signal
 import statistics
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -46,6 +47,7 @@ POLL_SECONDS = 0.05
 Results = Iterator[dict[str, float]]
 
 _task_numbers = itertools.count(1)
+_counting = threading.Lock()
 
 
 def backlog_size(tasks: int) -> int:
@@ -55,10 +57,11 @@ def backlog_size(tasks: int) -> int:
 
 def count_task(tasks: int) -> None:
     """Call this in each task of a backlog. The worker stands still before and after the measured tasks."""
-    if next(_task_numbers) in (BACKLOG_WARM_UP_TASKS, BACKLOG_WARM_UP_TASKS + tasks):
-        mark(time.monotonic())
-        wait_until(Path(f"go-{len(marks())}").exists)
-        mark(time.monotonic())
+    with _counting:  # Otherwise, the other threads would run tasks while the clock is stopped.
+        if next(_task_numbers) in (BACKLOG_WARM_UP_TASKS, BACKLOG_WARM_UP_TASKS + tasks):
+            mark(time.monotonic())
+            wait_until(Path(f"go-{len(marks())}").exists)
+            mark(time.monotonic())
 
 
 def measure_backlog(

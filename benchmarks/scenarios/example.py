@@ -1,8 +1,9 @@
 """The README's example: one worker process works through a backlog, and each task updates one order.
 
 With `session=True` and one slot, recovery commits the UPDATE together with the task's result. The other queues commit
-it by itself, so a crash can repeat it. Their "session" row runs the same function with a SQLAlchemy session, and their
-"async" rows send only the one statement, on the worker's own connection.
+it by itself, so a crash can repeat it. Their "session" rows run the same function with a SQLAlchemy session. Their
+other rows do less work: they send only the one statement, without SQLAlchemy, so their ratios compare handlers as well
+as queues.
 
 The next group has ten slots, and the other queues run ten handlers at once.
 
@@ -29,6 +30,8 @@ from ..peers import queues
 from ..peers.queues import Meter, Row, in_order, measure, with_ratios
 from ..torture.proxy import relaying
 
+OPENING = "same-handler"
+"""The scenario with which the report begins on PostgreSQL."""
 SINGLE_ROWS = (
     Row("recovery", "recovery, session=True", queues.RECOVERY),
     Row("earlier", "recovery {earlier}, session=True", queues.EARLIER),
@@ -91,10 +94,12 @@ def _measure_row(row: Row, database: Database, sizes: Sizes) -> Iterator[Point]:
     timed = replace(row, scale=row.scale * TIMED_SCALE, options=options)
     point = {name: value for part in measure([timed], "backlog", database, sizes) for name, value in part.items()}
     if point:
-        yield point if database.is_sqlite else point | _round_trips(row, database, sizes)
+        yield point if database.is_sqlite else point | round_trips(row, database, sizes)
 
 
-def _round_trips(row: Row, database: Database, sizes: Sizes) -> dict[str, float]:
+def round_trips(row: Row, database: Database, sizes: Sizes) -> dict[str, float]:
+    """Count a row's round trips in further runs, through a proxy."""
+
     def count(action: str, scale: float) -> list[float]:
         points = measure([replace(row, scale=row.scale * scale)], action, database, sizes, _counting)
         return [point["round_trips_per_task"] for point in points]

@@ -27,7 +27,16 @@ OPENING = "distant"
 SINGLE_SCALE = 0.25
 BATCH_SCALE = 3
 """The multiples of `--tasks` for single claims, and for batches, which are quicker."""
-TERMINAL_COLUMNS = ("tasks_per_second", "lock_wait_percent", "empty_claims_percent", "claim_median_ms", "claim_p99_ms")
+TERMINAL_COLUMNS = (
+    "worker",
+    "workers",
+    "batch",
+    "tasks_per_second",
+    "lock_wait_percent",
+    "empty_claims_percent",
+    "claim_median_ms",
+    "claim_p99_ms",
+)
 """The files of `--out`, and `--json`, have all figures."""
 
 

@@ -1,46 +1,52 @@
 """Workers compete for the tasks of one queue, in a database that is a few milliseconds away.
 
-The distance and the work are simulated: a proxy holds back each round trip for 5 ms, and each handler waits 20 ms.
-"Round trip" is the time that `SELECT 1` really took through the proxy during the run. It grows if the machine is busy.
+The distance and the work are simulated: a proxy holds back each round trip (--delay-ms), and each handler waits 20 ms.
+"Round trip" is the time that `SELECT 1` really took through the proxy during the run.
 
 A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another.
 `TaskRepository` does the same on an ordinary SQLAlchemy engine. Rows with "(1 tx)" finish a task and claim the next in
-one transaction, as `recovery work` does, and the chart and the verdict use those. `recovery work` has a slot for each
-worker, in up to 4 processes. "Spread" is the gap between the fastest and the slowest round.
+one transaction. The chart and the verdict compare those three. `recovery work` is not comparable with them: it has a
+slot for each worker, in up to 4 processes, and each process claims a batch for all its free slots at once. "Spread" is
+the gap between the fastest and the slowest round.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from statistics import median
 
-from ...harness import handlers, server
+from ...harness import cpu, handlers, server
 from ...harness.databases import Database
-from ...harness.measure import ONE_TRANSACTION, ROUNDS_MIN, Point, Sizes, cell, say
+from ...harness.measure import DISTANT_WORK, ONE_TRANSACTION, ROUNDS_MIN, Point, Sizes, cell, medians, say
 from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
 from .competing import started, warm_up
 
 SKIPPING = f"plain SKIP LOCKED{ONE_TRANSACTION}"
 WAITING = f"plain FOR UPDATE{ONE_TRANSACTION}"
-REAL = "real recovery work"
+REAL = DISTANT_WORK
 REPOSITORY = "real TaskRepository"
 """The names differ from those in `contention`, so that no program mistakes these rows for those."""
 STRATEGIES = {"plain SKIP LOCKED": "SKIP LOCKED", "plain FOR UPDATE": "FOR UPDATE"}
-JUDGED = (SKIPPING, WAITING, REAL)
+COMBINING = REPOSITORY + ONE_TRANSACTION
+JUDGED = (SKIPPING, WAITING, COMBINING)
 """The rows that the verdict compares."""
-ROWS = (*STRATEGIES, REAL, REPOSITORY, SKIPPING, WAITING, REPOSITORY + ONE_TRANSACTION)
-DELAY_SECONDS = 0.005
+ROWS = (*STRATEGIES, REAL, REPOSITORY, SKIPPING, WAITING, COMBINING)
 PLAIN_ROUND_TRIPS = 6
 """BEGIN, a statement and COMMIT, for the claim and for the finish."""
-SECONDS = 1.2
-"""About how long a measurement lasts with the usual `--tasks`."""
+TASKS_PER_WORKER = 24
+"""With the usual `--tasks`. With fewer, the first and the last claims would weigh too much."""
 PROCESSES_MAX = 4
 CONNECTIONS_PER_PROCESS = 4
-BUSY_FACTOR = 1.25
-"""If one row's round trips take so many times as long as another's, they have waited for the processor."""
-TERMINAL_COLUMNS = ("tasks_per_second", "spread_percent", "lock_wait_percent", "round_trip_ms")
+TERMINAL_COLUMNS = (
+    "worker",
+    "workers",
+    "batch",
+    "tasks_per_second",
+    "spread_percent",
+    "lock_wait_percent",
+    "round_trip_ms",
+)
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
@@ -54,8 +60,11 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 
     def worker_counts() -> Iterator[int]:
         yield from sorted(sizes.workers)
-        if not sizes.has_rounds:
-            yield from [judged_count(measured)] * (ROUNDS_MIN - 1)
+        while not sizes.has_rounds:
+            judged = judged_count(measured)  # A further round can change it.
+            if sum(point["workers"] == judged and point["worker"] == SKIPPING for point in measured) >= ROUNDS_MIN:
+                return
+            yield judged
 
     for turn, workers in enumerate(worker_counts(), sizes.round):
         is_repeat = any(point["workers"] == workers for point in measured)
@@ -68,22 +77,10 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 
 
 def judged_count(points: Sequence[Point]) -> int:
-    """Return the number of workers that the verdict is about: the largest, or the second if only that was fair."""
-    largest_counts = sorted({int(point["workers"]) for point in points}, reverse=True)[:2]
-    contended = [count for count in largest_counts if count >= max(2, largest_counts[0] / 2)]
-    return next((count for count in contended if is_fair(points, count)), largest_counts[0])
-
-
-def round_trips_ms(points: Sequence[Point], workers: int) -> list[float]:
-    """Return the median round trip of each way to claim, with this many workers."""
-    rows = [point for point in points if point["workers"] == workers]
-    return [median(point["round_trip_ms"] for point in rows if point["worker"] == name) for name in JUDGED]
-
-
-def is_fair(points: Sequence[Point], workers: int) -> bool:
-    """Return whether all ways to claim had about the same round trips, with this many workers."""
-    trips_ms = round_trips_ms(points, workers)
-    return max(trips_ms) <= BUSY_FACTOR * min(trips_ms)
+    """Return the largest number of competing workers that the CPU did not limit, or else the largest of all."""
+    counts = {int(point["workers"]) for point in points}
+    limited = {row["workers"] for row in medians(points) if row["worker"] in JUDGED and cpu.is_limited(row)}
+    return max(counts - limited - {1} or counts)
 
 
 def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point:
@@ -104,18 +101,20 @@ def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point
         started(WORK if name == REAL else LOOP, tables, plan, relay.url) as competitors,
     ):
         warm_up(competitors, sizes.tasks)
-        relay.delay_seconds = DELAY_SECONDS
+        relay.delay_seconds = sizes.delay_ms / 1000
         with server.lock_waits(tables) as waits, server.round_trip_time(relay.url) as trips:
             figures = competitors.run(_task_count(plan, workers, sizes))
     say(f"{database.name}, distant, {workers} x {cell(name)}: {figures['tasks_per_second']:,.0f} tasks/s")
     row = {"database": database.name, "worker": name, "workers": workers, "processes": processes, "batch": plan.batch}
-    return row | figures | waits | trips
+    return row | {"added_delay_ms": sizes.delay_ms} | figures | waits | trips
 
 
 def _task_count(plan: Plan, workers: int, sizes: Sizes) -> int:
     """Enough tasks to last the measurement at the highest rate that the delays allow plain SQL in two transactions."""
-    rate = workers / (handlers.WAIT_SECONDS + PLAIN_ROUND_TRIPS * DELAY_SECONDS)
-    if plan.strategy == "FOR UPDATE":  # Each claim holds up all others until its COMMIT arrives.
-        rate = min(rate, 1 / DELAY_SECONDS)
-    seconds = sizes.seconds or SECONDS * sizes.tasks / Sizes.tasks
+    delay_seconds = sizes.delay_ms / 1000
+    task_seconds = handlers.WAIT_SECONDS + PLAIN_ROUND_TRIPS * delay_seconds
+    rate = workers / task_seconds
+    if plan.strategy == "FOR UPDATE" and delay_seconds:  # Each claim holds up all others until its COMMIT arrives.
+        rate = min(rate, 1 / delay_seconds)
+    seconds = sizes.seconds or TASKS_PER_WORKER * task_seconds * sizes.tasks / Sizes.tasks
     return max(2 * workers, round(rate * seconds))

@@ -1,20 +1,21 @@
-"""The three sentences with which the scenario `contention` ends."""
+"""The sentences with which the scenario `contention` ends."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from statistics import median
 
-from ...harness.measure import ROUNDS_MIN, Point, spread, two_digits
+from ...harness import cpu
+from ...harness.measure import ROUNDS_MIN, Point, medians, spread, two_digits
 from ...harness.workers import WORK
-from .distant import JUDGED, REAL, SKIPPING, WAITING, is_fair, judged_count, round_trips_ms
+from .distant import COMBINING, JUDGED, ROWS, SKIPPING, WAITING, judged_count
 
 NOTHING_LOST = "No task was lost or claimed twice"
 
 
 def conclusion(points: Sequence[Point]) -> str:
     """Judge the rounds of the first distant database, or else those of SQLite."""
-    distant = [point for point in points if point["worker"] in JUDGED]
+    distant = [point for point in points if point["worker"] in ROWS]
     judge = _judge_distant if distant else _judge_sqlite
     judged = distant or points
     return judge([point for point in judged if point["database"] == judged[0]["database"]])
@@ -22,21 +23,14 @@ def conclusion(points: Sequence[Point]) -> str:
 
 def _judge_distant(points: Sequence[Point]) -> str:
     most = judged_count(points)
-    crowded = [point for point in points if point["workers"] == most]
+    crowded = [point for point in points if point["workers"] == most and point["worker"] in JUDGED]
     skipping = _rates(crowded, worker=SKIPPING)
     distance_ms = median(point["round_trip_ms"] for point in crowded)
-    doubt = ""
-    if not is_fair(points, most):
-        longest_ms = max(round_trips_ms(points, most))
-        doubt = (
-            f", but this machine was too busy for a fair comparison: round trips took up to {two_digits(longest_ms)} ms"
-        )
     return (
         f"With {_counted(most, 'worker')} and {points[0]['database']} {two_digits(distance_ms)} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
-        f"With {_counted(most, 'slot')}, `recovery work` "
-        f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}. "
-        f"{NOTHING_LOST}{doubt}."
+        f"`TaskRepository` {_compare(_rates(crowded, worker=COMBINING), skipping, 'plain SKIP LOCKED')}. "
+        f"{_cpu_warning(points, 'raise --delay-ms or lower --workers')}{NOTHING_LOST}."
     )
 
 
@@ -53,8 +47,20 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
     return (
         f"With {_counted(most, 'worker')} on SQLite, `recovery work` {speed}. "
         f"SQLite has one write lock, and waiting for it took {waiting_percent:.0f}% of the time in transactions. "
-        f"{NOTHING_LOST}."
+        f"{_cpu_warning(points, 'lower --processes, --batch or --slots')}{NOTHING_LOST}."
     )
+
+
+def _cpu_warning(points: Sequence[Point], remedy: str) -> str:
+    """Return sentences that say where the CPU limited the rates, or nothing if it is known that it did not."""
+    if counts := sorted({row["workers"] for row in medians(points) if cpu.is_limited(row)}):
+        return (
+            f"The CPU limited the rates marked * (workers: {', '.join(map(str, counts))}), so they say little "
+            f"about locks. For a fair comparison, {remedy}. "
+        )
+    if not any("cpu_percent" in point for point in points):
+        return "The machine's load is unknown, so the CPU may have limited the rates. Install psutil to see it. "
+    return ""
 
 
 def _compare(rates: Sequence[float], other_rates: Sequence[float], other: str) -> str:
