@@ -116,6 +116,12 @@ def without_carried(body: Any) -> Any:
     return {name: item for name, item in body.items() if name != "carried"} | nested
 
 
+def without_step_marks(update: Update) -> Update:
+    """Drop the notes about a step's uncommitted changes, which an HTTP service of release 0.9.0 would refuse."""
+    unknown = (Note.COMMITTED, Note.SKIPPED_UNCOMMITTED)
+    return replace(update, notes=update.notes and [note for note in update.notes if note.kind not in unknown])
+
+
 def without_step_facts(update: Update) -> Update:
     """Simplify a worker's report on a task, so that an HTTP service of release 0.2.0 accepts it.
 

@@ -75,10 +75,6 @@ class Decider:
         if replay is not None and replay.is_last_attempt and ending.kind is Kind.FAILED and ending.update is not None:
             ending.kind = Kind.PERMANENT
             ending.update.retryable = False
-        loss = attempt.steps.lost_writes()
-        if (failure := endings.after_lost_writes(ending, loss)) is not ending:
-            error = error if ending.kind is Kind.PERMANENT else loss
-            ending = failure
         ending.discarded_count = attempt.session.discarded_count
         ending.has_outside_change = attempt.session.has_outside_change
         contexts.report_dropped_errors(attempt, error)

@@ -196,17 +196,3 @@ def test_for_update():
         assert not internals.has_for_update(connection.execute(query).context)
         assert not internals.has_for_update(connection.execute(sa.text("SELECT 1")).context)
     engine.dispose()
-
-
-def test_values_and_rows():
-    engine = sa.create_engine("sqlite://")
-    seen = []
-
-    @sa.event.listens_for(engine, "after_cursor_execute")
-    def look(_connection, cursor, _statement, _values, context, _many):
-        seen.extend([internals.bound_values(context), internals.prefetch_rows(cursor, context)])
-
-    with engine.connect() as connection:
-        assert connection.scalar(sa.select(sa.literal([7], sa.JSON))) == [7]
-    assert seen == [[[7]], [("[7]",)]]
-    engine.dispose()

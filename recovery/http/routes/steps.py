@@ -169,7 +169,8 @@ def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep
     return new_steps.call_step(claim.task_id, number, values.get("messages", []), settings)
 
 
-NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in (Note.FAILED, Note.LATE, Note.BEGUN, Note.LATE_EVENT)]
+OWN_NOTES: Final = (Note.FAILED, Note.LATE, Note.BEGUN, Note.LATE_EVENT, Note.UNCOMMITTED)
+NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in OWN_NOTES]
 """The kinds of step note that a worker may report. The other kinds are recorded only by the queue itself."""
 NOTE_FIELDS: Final[Fields] = {
     "step": checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=NUMBER_MAX)).required(),
@@ -240,10 +241,12 @@ def add_once(
     step_name: Annotated[str | None, STEP_NAME] = None,
     arguments: Annotated[str | None, ARGUMENTS] = None,
     is_cleanup: Annotated[bool, IS_CLEANUP] = False,
+    is_uncommitted: Annotated[bool, FLAG.described("Whether the function left uncommitted changes.")] = False,
 ) -> Response:
     """Store the result of a `task.once()` call, so that its function is not called again. Safe to repeat."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
-    context.queue.runtime.add_once(claim, replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup))
+    step = replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup, is_uncommitted=is_uncommitted)
+    context.queue.runtime.add_once(claim, step)
     return Response(status_code=204)
 
 

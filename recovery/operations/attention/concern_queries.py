@@ -35,6 +35,7 @@ from recovery.storage.schema import WARNING, in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS
 
 KIND_BY_NOTE: Final[dict[str, str]] = {
+    Note.SKIPPED_UNCOMMITTED: kinds.STEP_UNCOMMITTED,
     Note.LATE: kinds.ONCE_LATE,
     Note.SAME_EVENT: kinds.EVENT_REPEATED,
     Note.LATE_EVENT: kinds.EVENT_LATE,

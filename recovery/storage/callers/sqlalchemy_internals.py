@@ -14,7 +14,6 @@ from typing import Any, Final, NoReturn
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
-from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 
 _own_listeners: Final[list[Callable[..., None]]] = []
 _is_for_update: Final[WeakKeyDictionary[sa.Compiled, bool]] = WeakKeyDictionary()
@@ -98,18 +97,6 @@ def _parts(statement: Any) -> list[Any]:
                 seen.add(id(child))
                 parts.append(child)
     return parts
-
-
-def bound_values(context: Any) -> list[object]:
-    """Return the parameters of an execution context's statement, before they were converted for the driver."""
-    return [value for row in getattr(context, "compiled_parameters", ()) for value in row.values()]
-
-
-def prefetch_rows(cursor: Any, context: Any) -> list[Any]:
-    """Fetch the rows of a statement that has just run, and keep them for the statement's result."""
-    rows: list[Any] = cursor.fetchall()
-    context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, initial_buffer=rows)
-    return rows
 
 
 def listen_to_all_statements(listener: Callable[..., None]) -> None:

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine, PoolProxiedConnection
     from sqlalchemy.orm import Session, SessionTransaction
 
-    from recovery.handlers import Failed
     from recovery.worker.sessions.guard import SessionGuard
     from recovery.worker.sessions.step_writes import StepWrites
 
@@ -242,8 +241,6 @@ class TakenSteps(Protocol):
     writes: StepWrites
     is_last_attempt: bool
 
-    def lost_writes(self) -> Failed | None: ...
-
     def finish(self, *, has_returned: bool) -> Iterator[Future[Any]]: ...
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]: ...
@@ -263,7 +260,6 @@ class StepUse:
     is_storing = False
     has_stored = False
     """Whether a `task.once` function has succeeded in this attempt."""
-    _on_writes: Callable[[], None] | None = None
 
     def begin(self, replay: TakenSteps) -> None:
         """Record that the attempt takes its steps with this `Replay`."""
@@ -272,19 +268,6 @@ class StepUse:
     def offer(self, argument: object) -> None:
         """Make the handler's `task` argument available to `current_steps`."""
         self.argument = argument
-
-    def lost_writes(self) -> Failed | None:
-        """Return the error for an attempt without a result, if one of its steps has left uncommitted changes."""
-        return None if self.replay is None else self.replay.lost_writes()
-
-    def watch_writes(self, on_writes: Callable[[], None]) -> None:
-        """Call `on_writes` each time the result of `lost_writes` may have changed."""
-        self._on_writes = on_writes
-
-    def report_writes(self) -> None:
-        """Record that a step has left uncommitted changes, or that such changes were committed or given up."""
-        if self._on_writes is not None:
-            self._on_writes()
 
     def begin_thread(self) -> None:
         """Record that a step's function is about to run in a thread."""

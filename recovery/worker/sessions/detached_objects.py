@@ -8,6 +8,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Iterable
 from functools import partial
+from operator import is_
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
@@ -28,27 +29,20 @@ class DetachedObjects:
         self._states: dict[InstanceState[Any], weakref.ref[Any]] = {}
         self._accepted: dict[InstanceState[Any], tuple[object, list[object]]] = {}
         """Each object whose changes should not be reported as lost, with a snapshot of those changes."""
-        self._arguments: list[Any] = []
-        self._closed: weakref.WeakSet[InstanceState[Any]] = weakref.WeakSet()
-        """The objects whose session was closed. A change to any other causes at most a warning."""
+        self._arguments: dict[InstanceState[Any], tuple[object, dict[str, object]]] = {}
+        """Each ORM object among the function's arguments, with a snapshot of its attributes."""
 
     def add_arguments(self, arguments: object) -> None:
         """Start tracking the ORM objects among a function's arguments. They are copies, and belong to no session."""
-        self._arguments = mapped_objects(arguments)
-        self._track(self._arguments)
+        self._arguments = {sa.inspect(row): (row, vars(row).copy()) for row in mapped_objects(arguments)}
 
     def changed_argument_class(self) -> str | None:
         """Return the class name of such an argument with unsaved changes, or None if there is none."""
-        states = map(sa.inspect, self._arguments)
-        return next((state.class_.__name__ for state in states if state.transient and self._is_changed(state)), None)
+        unsaved = (snapshot for state, snapshot in self._arguments.items() if state.transient)
+        return next((type(row).__name__ for row, before in unsaved if was_assigned_since(row, before)), None)
 
-    def add(self, instances: Iterable[Any]) -> None:
+    def add(self, instances: Iterable[object]) -> None:
         """Start tracking the objects of a session that is about to be closed."""
-        instances = list(instances)
-        self._closed.update(map(sa.inspect, instances))
-        self._track(instances)
-
-    def _track(self, instances: Iterable[object]) -> None:
         for instance in instances:
             state: Any = sa.inspect(instance)
             self._states[state] = weakref.ref(instance, partial(self._forget_if_unchanged, state))
@@ -59,7 +53,7 @@ class DetachedObjects:
 
         Call this when the objects are passed to `Session.merge()` or to a bulk save.
         """
-        for instance in instances if self._states else ():
+        for instance in instances if self._states or self._arguments else ():
             state: Any = sa.inspect(instance)
             self._accept(state)
             # A merge also copies the related objects that it cascades to.
@@ -78,6 +72,7 @@ class DetachedObjects:
 
     def accept_all(self) -> None:
         """Do not report the detached objects' current changes as lost: the task function rolled back on purpose."""
+        self._arguments.clear()
         for state in self._states.copy():
             self._accept(state)
 
@@ -90,16 +85,30 @@ class DetachedObjects:
             self._states.pop(state, None)
         elif state.modified and state in self._states:
             self._accepted[state] = instance, _changes_of(state)
+        elif state in self._arguments:
+            self._arguments[state] = instance, vars(instance).copy()
 
     def _has_lost_change(self, state: InstanceState[Any]) -> bool:
-        return state in self._closed and state.detached and not state.was_deleted and self._is_changed(state)
-
-    def _is_changed(self, state: InstanceState[Any]) -> bool:
-        return state.modified and (state not in self._accepted or self._accepted[state][1] != _changes_of(state))
+        if not state.modified or not state.detached or state.was_deleted:
+            return False
+        return state not in self._accepted or self._accepted[state][1] != _changes_of(state)
 
     def _forget_if_unchanged(self, state: InstanceState[Any], _reference: object) -> None:
         if not state.modified:
             self._states.pop(state, None)
+
+
+def was_assigned_since(row: Any, before: dict[str, object]) -> bool:
+    """Return whether an ORM object has an unflushed value that is not in this copy of its `vars`.
+
+    Values are compared by identity, so this loads no attribute, and runs none of the application's code.
+    """
+    values = vars(row)
+    if len(values) == len(before) and all(map(is_, values.values(), before.values())):
+        return False
+    state = sa.inspect(row)
+    assigned = (values.keys() & state.mapper.attrs.keys()) - state.unmodified
+    return any(name not in before or before[name] is not values.get(name) for name in assigned)
 
 
 def _has_changes_of(copy: InstanceState[Any], original: InstanceState[Any]) -> bool:

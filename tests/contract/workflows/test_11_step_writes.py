@@ -10,7 +10,7 @@ from sqlalchemy import orm
 
 from recovery import App, Later, Permanent
 from recovery.handlers import Stopped
-from recovery.testing import run_claimable, run_request
+from recovery.testing import run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import line
@@ -55,9 +55,14 @@ def finished(queue, handler):
     return run_request(queue, app_of(default=handler), queue.send("default", {}).task_id)
 
 
-def is_lost(task):
-    assert task.state == "done" or (task.fence, "A plain retry would skip it" in task.reason) == (1, True), task.reason
-    return task.state == "failed"
+def is_flagged(queue, task):
+    """Return whether a request, which must have gone on to its end, needs attention for a skipped step."""
+    assert task.state == "done", task.reason
+    return any(task.task_id in each.task_ids for each in queue.overview().attention if each.kind == "step_uncommitted")
+
+
+def is_flagged_after(queue, handler):
+    return is_flagged(queue, finished(queue, handler))
 
 
 CHANGES = {
@@ -91,40 +96,61 @@ def test_11_37_only_the_steps_own_changes_count(queue, books, caplog, name):
             grant(session)
             task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == caplog.text.count("left uncommitted changes") == (name in CHANGES)
+    assert is_flagged_after(queue, handler) == caplog.text.count("because a replay skips it") == (name in CHANGES)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("slots", [1, 2])
 @pytest.mark.parametrize("error", [ValueError, Permanent, Later(5), Stopped], ids=["error", "final", "later", "stop"])
-def test_11_37_any_end_without_a_result_fails_the_task_and_names_the_step(queue, books, slots, error):
+def test_11_37_only_a_run_that_skips_the_step_needs_attention(queue, books, caplog, slots, error):
+    errors = [error]
+
     def handler(_, task):
         with orm.Session(books) as session, session.begin():
             task.once(grant, session)
             worker.stop()
-            raise error
+            if errors:
+                raise errors.pop()
 
     task_id = queue.send("default", {}).task_id
     worker = Worker(queue, handler, slots=slots)
     worker.run()
-    assert is_lost(queue.task(task_id))
-    assert "step 1, once(grant)" in queue.task(task_id).reason
+    assert "step_uncommitted" not in [concern.kind for concern in queue.overview().attention]
+    if error is Permanent:
+        assert "may be lost (commit inside each step): step 1, once 'grant'" in str(queue.retry_warnings([task_id]))
+        assert "may be lost" not in str(queue.retry_warnings([task_id], from_start=True))
+        task_id = queue.retry(task_id).task_id
+    assert is_flagged(queue, run_request(queue, app_of(default=handler), task_id))
+    (step,) = queue.explain(task_id).steps
+    assert "may be lost; commit inside the step" in step.remarks[0]
+    assert f"{task_id[:12]}, step 1: {step.remarks[0]}" in caplog.text
 
 
-@only_sqlite
-@pytest.mark.parametrize("end", ["commit", "rollback", "close", "rollback after an error"])
-def test_11_37_the_handler_may_commit_or_roll_back_on_purpose(queue, books, end):
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+def test_11_37_only_the_commit_of_that_transaction_removes_the_mark(queue, books, end):
     def handler(_, task):
         with orm.Session(books) as session:
             task.once(grant, session)
-            try:
-                getattr(session, end)()
-            except AttributeError:
-                session.rollback()
+            in_savepoint(session, 1)
+            getattr(session, end)()
             session.commit()
         task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (end not in ("commit", "rollback"))
+    assert is_flagged_after(queue, handler) == (end != "commit")
+
+
+@only_sqlite
+@pytest.mark.parametrize("ends", ["commit commit", "commit rollback", "rollback commit"])
+def test_11_37_a_step_in_a_savepoint_needs_both_commits(queue, books, ends):
+    def handler(_, task):
+        with orm.Session(books) as session:
+            savepoint = session.begin_nested()
+            task.once(grant, session)
+            for transaction, end in zip((savepoint, session), ends.split(), strict=True):
+                getattr(transaction, end)()
+        task.sleep(1)
+
+    assert is_flagged_after(queue, handler) == ("rollback" in ends)
 
 
 @pytest.mark.slow
@@ -147,11 +173,11 @@ def test_11_37_an_async_session_is_the_same(queue, books, end):
                 await getattr(session, end)()
             except AttributeError:
                 if end == "raise":
-                    raise
+                    await task.sleep(1)
                 await session.rollback()
         await task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (end in ("except", "raise"))
+    assert is_flagged_after(queue, handler) == (end != "commit")
 
 
 def test_11_37_a_step_that_raises_runs_again(queue, books):
@@ -180,8 +206,9 @@ def test_11_37_sqlite_does_not_wait_for_a_steps_lock(open_queue, engine):
             task.once(CHANGES["flush"], session)
             task.sleep(1)
 
-    reason = finished(open_queue(principal="firm", busy_seconds=120), handler).reason
-    assert ("Commit inside the step" in reason, "plain retry" in reason) == (True, engine.name != "sqlite")
+    queue = open_queue(principal="firm", busy_seconds=120)
+    task = finished(queue, handler)
+    assert "Commit inside the step" in task.reason if engine.name == "sqlite" else is_flagged(queue, task)
 
 
 @only_sqlite
@@ -203,7 +230,7 @@ def test_11_37_a_session_of_app_around_counts(queue, books):
         task.once(lambda: bool(CHANGES["text"](session)))
         task.sleep(1)
 
-    assert is_lost(run_request(queue, app, queue.send("default", {}).task_id))
+    assert is_flagged(queue, run_request(queue, app, queue.send("default", {}).task_id))
 
 
 @only_sqlite
@@ -224,62 +251,63 @@ def test_11_37_a_step_that_returns_after_its_session_was_closed_counts(queue, bo
         finally:
             is_closed.set()
 
-    assert is_lost(finished(queue, handler))
+    assert is_flagged_after(queue, handler)
 
 
 @pytest.mark.slow
-def test_11_37_with_a_token(queue, remote, books):  # noqa: F811
+@pytest.mark.parametrize("end", ["commit", "close"])
+def test_11_37_with_a_token(queue, remote, books, end):  # noqa: F811
     def handler(_, task):
         with orm.Session(books) as session:
             task.once(grant, session)
-            task.sleep(1)
+            getattr(session, end)()
+        task.sleep(0)
 
-    task_id = queue.send("code", {}).task_id
-    run_claimable(remote, handler, queues=["code"])
-    assert is_lost(queue.task(task_id))
+    task_id = remote.send("code", {}).task_id
+    Worker(remote, handler, queues=["code"]).run(drain=True)
+    assert is_flagged(queue, queue.task(task_id)) == (end == "close")
 
 
-@pytest.mark.parametrize("end", ["no match", "match", "connection", "text", "unflushed"])
-def test_11_37_returning_and_commits_that_bypass_the_session(queue, engine, books, end):
+@pytest.mark.parametrize("ids", [[], [1]], ids=["no match", "match"])
+def test_11_37_an_update_with_returning_counts_unless_it_is_known_to_match_nothing(queue, engine, books, ids):
     database = books if engine.name == "sqlite" else engine
     Credit.metadata.create_all(database)
 
     def change(session):
         grant(session)
         session.commit()
-        ids = [] if end == "no match" else [1]
         update = sa.update(Credit).where(Credit.id.in_(ids)).values(cents=7)
         assert session.scalars(update.returning(Credit.id)).all() == ids
-        if end == "unflushed":
-            grant(session)
-        if end == "text":
-            session.execute(sa.text("commit"))
-        elif "match" not in end:
-            session.connection().commit()
 
     def handler(_, task):
         with orm.Session(database) as session:
             task.once(change, session)
         task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (end in ("match", "unflushed"))
+    assert is_flagged_after(queue, handler) == (bool(ids) or engine.name == "sqlite")
 
 
-@pytest.mark.parametrize("depth", [0, 1, 2])
-def test_11_37_nothing_advises_a_plain_retry(queue, books, depth):
-    def handler(payload, task):
-        if (level := payload.get("level", 0)) < depth:
-            task.call("default", {"level": level + 1})
-        with orm.Session(books) as session:
-            task.once(grant, session)
-        task.sleep(1)
+def test_11_37_the_mark_follows_a_kept_step_through_retries(queue, books):
+    failures = {"ship": [Permanent()], "end": [Permanent()]}
 
-    task_id = finished(queue, handler).task_id
-    assert str(queue.retry_warnings([task_id])).count("not committed") == 1
-    assert "not committed" not in str(queue.retry_warnings([task_id], from_start=True))
-    assert [group.retry_command for group in queue.overview().attention[-1].groups] == [None]
-    assert queue.explain(task_id).next.endswith(f"{task_id[:12]} --from-start")
-    assert "\\n" not in str(queue.explain(task_id))
+    def fail_once(place):
+        if failures[place]:
+            raise failures[place].pop()
+
+    def handler(_, task):
+        try:
+            task.call("ship", {})
+        finally:
+            with orm.Session(books) as session:
+                task.named("credit").once(grant, session)
+        fail_once("end")
+
+    app = app_of(default=handler, ship=lambda _: fail_once("ship"))
+    task = run_request(queue, app, queue.send("default", {}).task_id)
+    for _ in range(2):
+        task = run_request(queue, app, queue.retry(task.task_id).task_id)
+    assert is_flagged(queue, task)
+    assert ["may be lost" in str(step.remarks) for step in queue.explain(task.task_id).steps] == [False, True]
 
 
 DIES = """
@@ -296,46 +324,16 @@ def handler(payload, task):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["flush", "commit"])
-def test_11_37_the_pool_knows_the_step_of_a_dead_process(queue, books, command, end):
+def test_11_37_a_crash_keeps_the_mark_even_after_the_commit(queue, books, command, end):
     (command.folder / "dies.py").write_text(DIES)
     (task_id,) = command.send(line("a", payload={"url": str(books.url), "end": end}))
     ran = command.run("work", "--handler", "dies:handler", "--as", "firm", "--drain")
-    assert ran.code == (end == "flush"), ran.err
-    assert is_lost(queue.task(task_id)) == bool(queue.retry_warnings([task_id])) == (end == "flush")
+    assert ran.code == 0, ran.err
+    assert is_flagged(queue, queue.task(task_id))
 
 
 @only_sqlite
-@pytest.mark.parametrize("way", ["session", "connection", "text", "read", "other value", "own session", "flush"])
-def test_11_37_an_attribute_counts_unless_the_step_has_saved_its_value_elsewhere(queue, books, caplog, way):
-    statements = {
-        "read": sa.select(Credit),
-        "text": sa.text(f"update {Credit.__tablename__} set cents = 7 where id = 1"),
-        "other value": sa.update(Credit).filter_by(id=1).values(cents=6),
-        "own session": sa.update(Credit).where(Credit.id == 2).values(cents=7),
-    }
-
-    def save(session):
-        credit = session.get(Credit, 1)
-        with orm.Session(books) if way == "session" else books.connect() as other:
-            writer = session if way == "own session" else other
-            writer.execute(statements.get(way, sa.update(Credit).filter_by(id=1).values(cents=7)))
-            writer.commit()
-        credit.cents = 7
-        if way == "flush":
-            session.flush()
-
-    def handler(_, task):
-        with orm.Session(books) as session:
-            task.once(save, session)
-        task.sleep(1)
-
-    is_saved = way in ("session", "connection", "text")
-    assert is_lost(finished(queue, handler)) != is_saved
-    assert ("left uncommitted changes" in caplog.text) != is_saved
-
-
-@only_sqlite
-def test_11_37_a_refused_commit_does_not_succeed_in_the_replay(queue, books):
+def test_11_37_a_refused_commit_keeps_the_mark(queue, books):
     def handler(_, task):
         answer = "booked"
         with orm.Session(books) as session:
@@ -348,41 +346,17 @@ def test_11_37_a_refused_commit_does_not_succeed_in_the_replay(queue, books):
         task.sleep(1)
         return answer
 
-    assert is_lost(finished(queue, handler))
+    assert is_flagged_after(queue, handler)
 
 
 @only_sqlite
-@pytest.mark.parametrize("way", ["other row", "next step", "merge", "add", "increment", "no commit"])
-def test_11_37_another_session_may_commit_an_attribute_later(queue, books, way):
-    def save(credit):
-        with orm.Session(books) as other:
-            if way in ("increment", "other row"):
-                row = sa.update(Credit).filter_by(id=1 if way == "increment" else 2)
-                other.execute(row.values(cents=Credit.cents + 3 + 4))
-            else:
-                other.add(credit) if way == "add" else other.merge(credit)
-            other.flush() if way == "no commit" else other.commit()
-
+def test_11_37_loading_an_attribute_of_a_changed_row_is_no_change(queue, books):
     def handler(_, task):
-        with orm.Session(books) as session:
+        with orm.Session(books, autoflush=False) as session:
             credit = session.get(Credit, 1)
-            task.once(lambda: setattr(credit, "cents", 7))
-        task.once(lambda: save(credit)) if way == "next step" else save(credit)
+            session.expire(credit)
+            credit.cents = 2
+            task.once(lambda: credit.id)
         task.sleep(1)
 
-    assert is_lost(finished(queue, handler)) == (way in ("no commit", "other row"))
-
-
-@only_sqlite
-@pytest.mark.parametrize("saved_cents", [7, 8])
-def test_11_37_of_two_values_of_an_attribute_the_later_one_must_be_saved(queue, books, saved_cents):
-    def handler(_, task):
-        with orm.Session(books) as session:
-            credit = session.get(Credit, 1)
-            task.once(lambda: setattr(credit, "cents", 7))
-            task.once(lambda: setattr(credit, "cents", 8))
-        with books.begin() as connection:
-            connection.execute(sa.update(Credit).filter_by(id=1).values(cents=saved_cents))
-        task.sleep(1)
-
-    assert finished(queue, handler).state == ("failed" if saved_cents == 7 else "done")
+    assert not is_flagged_after(queue, handler)
