@@ -14,11 +14,13 @@ from dataclasses import is_dataclass
 from types import GenericAlias
 from typing import Any, Final
 
+import sqlalchemy as sa
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_ai import ModelRetry, durable_exec
 from pydantic_ai.exceptions import ToolRetryError
 
 from recovery.model.encoding.canonical import content_hash
+from recovery.model.encoding.comparison import mapped_objects
 
 REJECTIONS: Final = (ModelRetry, ToolRetryError, ValidationError)
 UNTOUCHED: Final = {"is_untouched": True}
@@ -97,7 +99,9 @@ class Verdict:
 
     def _is_output(self, candidates: list[object]) -> bool:
         with suppress(Exception):
-            return candidates == [self.output]
+            # Comparing a mapped dataclass would load its missing attributes.
+            rows = (sa.inspect(row) for row in mapped_objects(self.output) if is_dataclass(row))
+            return not any(row.persistent and row.unloaded for row in rows) and candidates == [self.output]
         return False
 
 

@@ -6,18 +6,21 @@ import hashlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field, fields, is_dataclass
-from datetime import UTC, datetime
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 from typing import Any, Final, Literal, NoReturn
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.workflows.once_arguments import argument_snapshot
+from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -470,16 +473,31 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
 
 
 def _snapshot_of(deps: object) -> object:
-    """Encode the data in `deps`. A dataclass is encoded field by field, because some fields hold clients."""
-    values = [getattr(deps, each.name, None) for each in fields(deps)] if is_dataclass(deps) else [deps]
-    return argument_snapshot(partial(lambda *_: None, *values))
+    """List the plain values in the containers, models and dataclasses of `deps`. Rows and clients are not read."""
+    snapshot: list[object] = []
+    seen = set()
+    parts: list[Any] = [deps]
+    with suppress(Exception):  # For example, another thread may be changing a dict.
+        for part in parts:  # The list grows during the loop.
+            kind = type(part)
+            is_plain = issubclass(kind, str | int | float | Decimal | date | UUID | Enum)
+            snapshot.append((kind, hash(part) if is_plain else None))
+            if is_plain or id(part) in seen or is_mapped(kind):
+                continue
+            seen.add(id(part))
+            if issubclass(kind, dict | list | tuple | set):
+                parts += part.items() if isinstance(part, dict) else part
+            elif names := field_names(part):
+                read = vars(part).get if hasattr(part, "__dict__") else partial(getattr, part)  # It may have slots.
+                parts += map(read, names)
+    return snapshot
 
 
 def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     """Hash a prompt's content, and apart from that its references to files, which can vary for one file."""
     content = [(hashlib.sha256(_content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
     files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
-    return {"content": content_hash(_as_text(content)), "files": content_hash(_as_text(files))}
+    return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
 
 
 def _with_facts(result: Any, **facts: object) -> object:
@@ -487,9 +505,9 @@ def _with_facts(result: Any, **facts: object) -> object:
     return {**result, METADATA_KEY: {"at": datetime.now(UTC).isoformat(), **facts}}
 
 
-def _as_text(value: object) -> str:
+def _as_text(value: object, default: Callable[[object], str] | None = None) -> str:
     """Encode a step's result as text, so that keys keep their order. Lone surrogates are escaped."""
-    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode()
+    return json.dumps(value, ensure_ascii=False, default=default).encode(errors="backslashreplace").decode()
 
 
 def _content_of(part: object) -> bytes:

@@ -177,6 +177,7 @@ class Decider:
             is_stopping=attempt.should_stop(),
             permanent=attempt.callee.permanent,
             secrets=attempt.secrets,
+            handler=attempt.callee.handler,
         )
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 import traceback
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from recovery import handlers
-from recovery.errors import chain_of
+from recovery.model.encoding.comparison import is_mapped
 
 _HTTPX: Final = ("ConnectError ConnectTimeout PoolTimeout ProxyError", "ReadError WriteError RemoteProtocolError")
 CLASSES: Final = {
@@ -44,43 +46,70 @@ def kind_of_error(error: BaseException) -> str:
     """Return `SERVER_BUSY`, or else the error's class, with the HTTP status if it has one."""
     statuses: list[int] = []
     with suppress(Exception):  # These attributes may be properties of any class.
-        owners = (owner for layer in _layers_of(error) for owner in (layer, getattr(layer, "response", None)))
-        values = (getattr(owner, name, None) for owner in owners for name in ("status_code", "status"))
+        layers = _reachable([error], _wrapped_by)
+        owners = (owner for layer in layers for owner in (layer, getattr(layer, "response", None)))
+        plain_owners = (owner for owner in owners if not is_mapped(type(owner)))
+        values = (getattr(owner, name, None) for owner in plain_owners for name in ("status_code", "status"))
         statuses.extend(value for value in values if isinstance(value, int))
     if any(status in BUSY_STATUSES for status in statuses):
         return SERVER_BUSY
     return f"{type(error).__name__} {statuses[0]}" if statuses else type(error).__name__
 
 
-def may_have_been_sent(error: BaseException) -> bool:
-    """Return whether this error, or one that led to it, leaves the outcome of a request unknown."""
-    errors = [error]
-    for each in errors:
-        layers = _layers_of(each)
-        if any(map(_is_before_sending, layers)):
-            # A library that retries by itself raises only its last error.
-            if any(map(_is_timeout_of_other_library, layers)):
-                return True
-            # The client's inner errors describe the same failure. One that the handler caught is an earlier request's.
-            earlier = list(filter(_was_caught_by_user, chain_of(each, "__cause__", "__context__")))
-        elif any(map(_is_unanswered, layers)):
-            return True
-        else:
-            earlier = [layer.__context__ for layer in layers if layer.__context__ and not layer.__suppress_context__]
-            earlier += (member for layer in layers for member in handlers.members(layer))
-        seen = set(map(id, errors))
-        errors.extend(other for other in earlier if id(other) not in seen)
-    return False
+def may_have_been_sent(error: BaseException, handler: object = None) -> bool:
+    """Return whether this error of a handler, or one that led to it, leaves the outcome of a request unknown."""
+    # A library that retries by itself raises only its last error.
+    of_libraries = (each for each in _reachable([error], _shown_by) if _is_of_other_library(each, handler))
+    if any(map(_is_before_sending, _reachable(of_libraries, _linked_to))):
+        return True
+    unsent_ids = set(map(id, _failures_to_connect(error)))
+
+    def shown_unless_unsent(outer: BaseException) -> list[object]:
+        return [] if id(outer) in unsent_ids else _shown_by(outer)
+
+    # A client's inner errors describe the same failure. One that the handler caught is an earlier request's.
+    unsent = (each for each in _reachable([error], shown_unless_unsent) if id(each) in unsent_ids)
+    earlier = filter(_was_caught_by_user, _reachable(unsent, _linked_to))
+    errors = _reachable([error, *earlier], shown_unless_unsent)
+    return any(_is_unanswered(each) for each in errors if id(each) not in unsent_ids)
 
 
-def _layers_of(error: BaseException) -> list[BaseException]:
-    """Return an error and those that it wraps. Clients wrap with `from`, as an argument, or as `reason`."""
-    layers = [error]
-    for layer in layers:
-        for inner in (layer.__cause__, vars(layer).get("reason"), *layer.args):
-            if isinstance(inner, BaseException) and id(inner) not in map(id, layers):
-                layers.append(inner)
-    return layers
+def _failures_to_connect(error: BaseException) -> list[BaseException]:
+    """Return the errors in this one's chain that are a failure to connect, or wrap one."""
+    errors = _reachable([error], _linked_to)
+    wrappers = defaultdict(list)
+    for outer in errors:
+        for inner in _wrapped_by(outer):
+            wrappers[id(inner)].append(outer)
+    failures = [each for each in errors if _is_before_sending(each)]
+    return _reachable(failures, lambda inner: wrappers[id(inner)])
+
+
+def _reachable(starts: Iterable[object], links: Callable[[BaseException], Iterable[object]]) -> list[BaseException]:
+    """List these errors and all that their links lead to, nearest first. Each is visited once."""
+    errors: dict[int, Any] = {}
+    candidates: list[Any] = list(starts)
+    for each in candidates:  # The list grows during the loop.
+        if issubclass(type(each), BaseException) and id(each) not in errors:
+            errors[id(each)] = each
+            candidates += links(each)
+    return list(errors.values())
+
+
+def _wrapped_by(error: BaseException) -> list[object]:
+    """Return what an error may wrap. Clients wrap with `from`, as `reason`, or as an argument."""
+    arguments = vars(BaseException)["args"].__get__(error)  # A subclass may use that name for something else.
+    return [error.__cause__, vars(error).get("reason"), *arguments]
+
+
+def _shown_by(error: BaseException) -> list[object]:
+    """Return what an error wraps or groups, and the error that was being handled, unless `from` hides that."""
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return [*_wrapped_by(error), *members, None if error.__suppress_context__ else error.__context__]
+
+
+def _linked_to(error: BaseException) -> list[object]:
+    return [*_shown_by(error), error.__context__]
 
 
 def _is_before_sending(error: BaseException) -> bool:
@@ -95,20 +124,24 @@ def _is_unanswered(error: BaseException) -> bool:
 
 def _is_listed(error: BaseException, *, column: int) -> bool:
     return any(
-        kind.__name__ in CLASSES.get(kind.__module__.partition(".")[0], ("", ""))[column].split()
-        for kind in type(error).__mro__
+        kind.__name__ in CLASSES.get(_package_of(kind), ("", ""))[column].split() for kind in type(error).__mro__
     )
 
 
 def _was_caught_by_user(error: BaseException) -> bool:
     if error.__traceback__ is None:
         return False
-    return error.__traceback__.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in CLIENT_PACKAGES
+    return str(error.__traceback__.tb_frame.f_globals.get("__name__")).partition(".")[0] not in CLIENT_PACKAGES
 
 
-def _is_timeout_of_other_library(error: BaseException) -> bool:
+def _package_of(code: object) -> str:
+    return str(getattr(code, "__module__", "")).partition(".")[0]
+
+
+def _is_of_other_library(error: BaseException, handler: object) -> bool:
+    """Return whether an error's class is from an installed package, other than a client's, ours or the handler's."""
     kind = type(error)
-    if "Timeout" not in kind.__name__ or kind.__module__.partition(".")[0] in CLIENT_PACKAGES:
+    if _package_of(kind) in CLIENT_PACKAGES or _package_of(kind) in ("recovery", _package_of(handler)):
         return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)
     return file is not None and not handlers.is_users_file(file)

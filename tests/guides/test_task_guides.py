@@ -222,6 +222,15 @@ def test_each_good_text_gets_its_own_vector(project):
     assert stored == {(text, f"vector of {text}") for text in texts}
 
 
+def test_records_that_cannot_be_parsed_hold_up_nobody(project, capfd):
+    jobs = project.load("jobs", APP, example("batches", "def parse_prices"))
+    acks = project.queue.send_all(jobs.parse_prices.message([str(line)]) for line in [*["n/a"] * 30, *NUMBERS])
+    project.work("--app jobs:app")
+    project.finish(failed=30)
+    assert project.results(acks[30:]) == [[number] for number in NUMBERS]
+    assert "This worker pauses" not in capfd.readouterr().err
+
+
 def long_job(project, *parts, rows):
     """Start a worker for the module of long-jobs.md, with further code and so many orders."""
     orders = project.load("orders", example("long-jobs", "# orders.py"), *parts)

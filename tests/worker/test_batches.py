@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sqlite3
 import threading
 import time
 from collections import Counter
@@ -725,7 +726,7 @@ def test_4_42_run_request_waits_for_the_end_of_a_postponement(queue, way):
     assert run_request(queue, way.app, queue.send("campaign", {}).task_id).result == [8]
 
 
-def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way):
+def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way, clock):
     @way.task(batch=10)
     def weekdays(days: list[date]):
         days.sort()
@@ -734,7 +735,40 @@ def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way):
     queue.send_all([weekdays.message([date(2024, 1, day) for day in days]) for days in ([3, 1], [2], [3], [9])])
     run_claimable(queue, way.app)
     assert column(queue, "result") == [[2, 0], [1], [2], None]
+    clock.advance(60)
+    run_claimable(queue, way.app)
     assert "lacks 1 of 1 items" in column(queue, "reason")[3]
+
+
+def test_4_41_a_dict_that_lacks_items_fails_only_the_attempts_of_their_tasks(queue, way, clock):
+    calls = []
+
+    @way.task(batch=10)
+    def look_up(numbers: list[int]):
+        calls.append(list(numbers))
+        return dict.fromkeys(numbers[:3], "found")
+
+    send_each(queue, look_up, range(5))
+    run_claimable(queue, way.app)
+    assert column(queue, "state") == ["done"] * 3 + ["pending"] * 2
+    assert "lacks an item" in column(queue, "last_error")[3]
+    clock.advance(60)
+    run_claimable(queue, way.app)
+    assert column(queue, "result") == [["found"]] * 5
+    assert sorted(number for call in calls for number in call) == [0, 1, 2, 3, 3, 4, 4]
+
+
+@plain
+@pytest.mark.parametrize(
+    ("result", "has_session", "states"),
+    [({0: 7}, True, ["done", "failed"]), ({}, False, ["failed"] * 2), (Counter([0, "1"]), False, ["done", "failed"])],
+    ids=["session", "all are missing", "defaults and other keys"],
+)
+def test_4_41_other_dicts_that_lack_items_split_the_call(shop, result, has_session, states):
+    function = (lambda session, numbers: result) if has_session else (lambda numbers: result)
+    send_each(shop.queue, shop.app.task(function, name="look_up", batch=10, session=has_session), range(2))
+    run_claimable(shop.queue, shop.app)
+    assert column(shop.queue, "state") == states
 
 
 @plain
@@ -820,8 +854,18 @@ def test_4_46_calls_that_keep_losing_a_task_get_smaller(shop):
 
 
 @only_sqlite
-@pytest.mark.parametrize(("error", "waits"), [(OSError(), True), (Permanent(), False), (handlers.Retry(), False)])
-def test_4_46_only_a_possible_outage_stops_the_splitting(queue, way, error, waits):
+@pytest.mark.parametrize(
+    ("error", "waits"),
+    [
+        (OSError(), True),
+        (Permanent(), False),
+        (handlers.Retry(), False),
+        (sqlite3.OperationalError(), True),
+        (sqlite3.IntegrityError(), False),
+        (sa.exc.DataError("", {}, ValueError()), False),
+    ],
+)
+def test_4_46_only_a_possible_outage_stops_the_splitting(queue, way, caplog, error, waits):
     def refuse(numbers):
         raise copy(error)
 
@@ -837,6 +881,7 @@ def test_4_46_only_a_possible_outage_stops_the_splitting(queue, way, error, wait
     untried = column(queue, "attempts").count(0)
     assert untried >= 24 if waits else untried == 0
     assert len(queue.claim_batch("next worker", 32)) == untried
+    assert ("permanent=" in caplog.text) == waits
 
 
 @plain

@@ -5,6 +5,7 @@ import socket
 import struct
 import sys
 import threading
+import types
 import urllib.request
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -18,6 +19,16 @@ from tests.plugins.databases import only_sqlite
 
 NOT_SENT = ["refused", "unknown name", "connect timeout", "handshake timeout"]
 SENT = ["read timeout", "closed", "reset", "half an answer"]
+CLIENT = """
+class Unreachable(Exception):
+    pass
+
+def pay():
+    try:
+        raise ConnectionRefusedError
+    except OSError as error:
+        raise Unreachable {link}
+"""
 
 
 def post(client, url, seconds):
@@ -139,12 +150,23 @@ def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_un
 @pytest.mark.skipif(sys.platform != "linux", reason="Other systems treat a full backlog differently.")
 @only_sqlite
 @pytest.mark.parametrize("fault", ["refused", "connect timeout"])
-def test_11_36_a_timeout_in_an_sdk_stays_unknown(shop, monkeypatch, fault):  # noqa: F811
+def test_11_36_a_failure_to_connect_in_an_sdk_is_unknown(shop, monkeypatch, fault):  # noqa: F811
     openai = pytest.importorskip("openai")
     monkeypatch.setenv("no_proxy", "*")
     seconds = 30 if fault == "refused" else 0.1
     with server_with(fault) as url, openai.OpenAI(base_url=url, api_key="x", timeout=seconds, max_retries=0) as client:
-        assert is_unknown_after(shop, partial(client.post, "/", cast_to=object)) == (fault != "refused")
+        assert is_unknown_after(shop, partial(client.post, "/", cast_to=object))
+
+
+@only_sqlite
+@pytest.mark.parametrize("link", ["from error", "from None", ""])
+@pytest.mark.parametrize("package", ["payments", __name__.partition(".")[0]], ids=["library", "installed application"])
+def test_11_36_any_class_of_another_library_makes_it_unknown(shop, monkeypatch, link, package):  # noqa: F811
+    module = types.ModuleType(f"{package}.client")
+    module.__file__ = f"/site-packages/{package}/client.py"
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    exec(CLIENT.format(link=link), vars(module))
+    assert is_unknown_after(shop, module.pay) == (package == "payments")
 
 
 @only_sqlite

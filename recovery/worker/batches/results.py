@@ -8,6 +8,7 @@ from operator import is_not
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
+from recovery.handlers import Retry
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.execution.attempt import Attempt
@@ -16,6 +17,7 @@ WRONG_RESULT: Final = (
     "{name} has batch=, so it must return None, or a dict or a list with one value for each item. It returned "
     "{returned}."
 )
+MISSING: Final = "{name} returned a dict that lacks an item of this task"
 REORDERED: Final = (
     "{name} reordered its list of items, so its results cannot be matched to their tasks, which now run one by one. "
     "Sort a copy with sorted(), or return a dict from item to result."
@@ -66,9 +68,18 @@ def _in_order(call: Attempt, result: Mapping[Any, Any]) -> list[Any]:
         raise _wrong_result(call, "a dict, but its items are not hashable, so it needs a list") from None
     # A defaultdict or a Counter fills its gaps, unless it has other keys, which may be meant for those items.
     has_defaults = hasattr(result, "__missing__") and result.keys() <= set(items)
-    if missing and not has_defaults:
-        raise _wrong_result(call, f"a dict that lacks {missing} of {len(items)} items; its keys must be the items")
-    return [result[item] for item in items]
+    if has_defaults or not missing:
+        return [result[item] for item in items]
+    if (
+        call.is_merged
+        and call.callee.new_session is None
+        and missing < len(items)
+        and not hasattr(result, "__missing__")
+    ):
+        return [
+            result[item] if item in result else Retry(None, MISSING.format(name=call.callee.name)) for item in items
+        ]
+    raise _wrong_result(call, f"a dict that lacks {missing} of {len(items)} items; its keys must be the items")
 
 
 def _is_reordered(items: Sequence[Any], before: Sequence[Any]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -48,15 +49,15 @@ class SmallCalls:
         if self._limited_claims >= SMALL_CLAIMS_MAX:
             self._warn(LIMITED.format(limit=self._limit_of(first.queue)))
         elif max(sizes) <= self._small_items <= sum(sizes) / 2:
-            argument = self._differing_argument([group[0].claim for group in groups])
+            argument = self._differing_argument([group[0].claim for group in groups if group[0].item_count])
             if argument is not None:
                 self._warn(DIFFERS.format(argument=argument))
 
     def _differing_argument(self, claims: Sequence[Claim]) -> str | None:
         """Return the argument with the most values, if that explains at least half of these calls."""
-        names = {name for claim in claims for name in claim.payload} - {FUNCTION_KEY, self._callee.list_name}
-        counts = {name: len({repr(claim.payload.get(name)) for claim in claims}) for name in sorted(names)}
-        name = max(counts, key=counts.__getitem__, default=None)
+        values = {(name, repr(value)) for claim in claims for name, value in claim.payload.items()}
+        counts = Counter(name for name, _ in values if name not in (FUNCTION_KEY, self._callee.list_name))
+        name = max(sorted(counts), key=counts.__getitem__, default=None)
         return name if name is not None and counts[name] >= max(2, len(claims) / 2) else None
 
     def _limit_of(self, queue: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
 from recovery.errors import RecoveryError
 from recovery.model.exchange import Declined, Exchange
@@ -15,6 +16,10 @@ from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.state import RunState, WorkerState
 from recovery.worker.pool.ledger import Ledger
+
+DECLARE_IT: Final = "If that means a bad record, name its class in permanent=."
+THROTTLED: Final = "Calls fail as they would under a rate limit: {error}. " + DECLARE_IT
+FAILING: Final = "Calls keep failing, even with a single task: {error}. " + DECLARE_IT
 
 
 class Batches:
@@ -107,9 +112,9 @@ class Batches:
         """Pause if the provider seems down or busy. `next_calls` then gives waiting tasks their places back."""
         slots = self._state.slots_of[call.claim.queue]
         if isinstance(call, MergedCall) and (seconds := batcher.throttle_seconds(call, ending, now)):
-            slots.wait_out(call, f"Calls fail as they would under a rate limit: {call.error_origin}.", seconds, now)
+            slots.wait_out(call, THROTTLED.format(error=call.error_origin), seconds, now)
         elif seconds := batcher.outages.notice_end(call, ending, now):
-            reason = f"Calls keep failing, even with a single task: {ending.error}."
+            reason = FAILING.format(error=ending.error)
             suspects = batcher.take_begun()
             longest_seconds = batcher.outages.set_aside(suspects, now)
             slots.wait_out(call, reason, min(seconds, longest_seconds), now)

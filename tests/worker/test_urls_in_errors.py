@@ -1,0 +1,57 @@
+"""The URLs in stored errors keep their secrets (clauses 8.20 and 8.21)."""
+
+from functools import partial
+
+import pytest
+
+from recovery import Permanent, Postponed, Retry
+from recovery.handlers import Failed
+from recovery.testing import run_claimable
+from tests.plugins.databases import only_sqlite
+
+
+@pytest.fixture
+def explain_after(open_queue):
+    """A function that runs a task which raises an error from a cause, and returns the task's explanation."""
+    queue = open_queue(principal="shop")
+
+    def explain(error, cause=None):
+        def handler(_):
+            raise error from cause
+
+        task_id = queue.send("default", {}).task_id
+        run_claimable(queue, handler)
+        return queue.explain(task_id)
+
+    return explain
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("message", "own", "wrapped"),
+    [
+        ("for 'https://a.test/v1?q=7&api_key=S'.", "for 'https://a.test/v1?q=7&api_key=***'.", "for 'https://a.test'."),
+        ("http://a.test?key=S&sort_key=7&sig=S", "http://a.test?key=***&sort_key=7&sig=***", "http://a.test"),
+        ("redis://:S@a.test:6379/0 is down", "redis://:***@a.test:6379/0 is down", "redis://a.test:6379 is down"),
+        ("amqp://me@b.test:S/S@S@a.test/v", "amqp://me@b.test:***@a.test/v", "amqp://a.test"),
+        ("http://[::1]:80/me@b.test", "http://[::1]:80/me@b.test", "http://[::1]:80"),
+        ("http://a.test:80/me@b.test", "http://a.test:80/me@b.test", "http://a.test:80"),
+        ("(https://a.test/?to=/b?token=S&n=1)", "(https://a.test/?to=/b?token=***&n=1)", "(https://a.test)"),
+        ("with url: /bot7?key=S (Caused", "with url: /bot7?key=*** (Caused", "with url: *** (Caused"),
+        ("no /etc/hosts, key=7", "no /etc/hosts, key=7", "no /etc/hosts, key=7"),
+    ],
+)
+def test_8_21_an_error_loses_a_urls_secrets_and_a_wrapped_one_its_path_too(explain_after, message, own, wrapped):
+    story = explain_after(Permanent(message), OSError(message))
+    assert story.task.reason.partition(" (at ")[0] == f"Permanent: {own}"
+    assert story.wrapped_errors[0].text == f"OSError: {wrapped}"
+
+
+@pytest.mark.parametrize(
+    "make",
+    [ValueError, Failed, Postponed, partial(Retry, 9), lambda text: ExceptionGroup("", [OSError(text)])],
+)
+def test_8_21_no_kind_of_error_stores_or_logs_them(explain_after, caplog, make):
+    story = explain_after(make("https://a.test/own?token=hunter2"), OSError("https://a.test/hunter2"))
+    assert "/own?token=***" in str(story)
+    assert "hunter2" not in f"{story} {[error.text for error in story.wrapped_errors]} {caplog.text}"
