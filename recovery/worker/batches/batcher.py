@@ -20,7 +20,7 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import checked_backoff
 from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
-from recovery.worker.batches.outages import Outages, Throttling
+from recovery.worker.batches.outages import Outages
 from recovery.worker.batches.small_calls import SmallCalls
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
@@ -90,7 +90,6 @@ class Batcher:
         self._claimed_at = self._shrunk_at = -math.inf
         self._size = CallSize(callee.batch or 0, callee.timeout_seconds)
         self._small_calls = SmallCalls(queue, callee)
-        self._throttling = Throttling(callee.batch or 0)
         self.outages = Outages(callee.batch or 0)
         self._needed_size = tasks_max
         """How much of the last claim would have been enough for its largest call."""
@@ -165,7 +164,7 @@ class Batcher:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
         first = members[0]
         is_last_retry = first.is_retry and first.claim.is_last_attempt
-        if is_last_retry and (error_kinds := self.outages.excuses_of(first.claim.task_id, now, self._throttling)):
+        if is_last_retry and (error_kinds := self.outages.excuses_of(first.claim.task_id, now)):
             first.excuse(error_kinds)
         return MergedCall(members, now) if len(members) > 1 else members[0]
 
@@ -179,7 +178,8 @@ class Batcher:
         return group[:count]
 
     def _take_probe(self) -> Attempt | None:
-        if (probe := self.outages.choose_probe(member for group in self._begun for member in group)) is None:
+        split_tasks = (member for group in self._begun for member in group)
+        if (probe := self.outages.probing.choose(split_tasks, self.outages.suspects)) is None:
             return None
         others = ([member for member in group if member is not probe] for group in self._begun)
         self._begun = deque(filter(None, others))
@@ -203,9 +203,9 @@ class Batcher:
     def throttle_seconds(self, call: MergedCall, ending: Ending, now: float) -> float:
         """Return how long to wait after a call, before its tasks are merged again. Usually that is 0."""
         if ending.kind is Kind.DONE:
-            self._throttling.notice_success(call)
+            self.outages.throttling.notice_success(call)
         elif ending.may_be_outage and (split := self._splits.get(call.members[0])) is not None:
-            return self._throttling.notice_failure(call, ending.error_kind, split.failed_calls, now)
+            return self.outages.throttling.notice_failure(call, ending.error_kind, split.failed_calls, now)
         return 0.0
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
