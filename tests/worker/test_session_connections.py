@@ -48,16 +48,24 @@ def app(plain_engine):
 
 
 @pytest.fixture
-def kill_used_connection(queue, app, database_url):
-    """A function that runs one task, and then ends the server's process of the connection that has committed it."""
-    identify = app.task(lambda session: session.scalar(PROCESS_ID), name="identify", session=True)
+def state_on_dead_connection(queue, app, database_url):
+    """A function that runs two tasks in a row. The connection that has committed the first dies before the second."""
 
-    def kill():
-        task_id = queue.send(identify.message()).task_id
-        run_claimable(queue, app)
-        run_script(database_url, f"SELECT pg_terminate_backend({queue.task(task_id).result}, 30000);")
+    def run(meanwhile=lambda: None, using=None, **options):
+        @app.task(session=True)
+        def identify(session):
+            confirm.using(**using or {}).send(session.scalar(PROCESS_ID))
 
-    return kill
+        @app.task(session=True, **options)
+        def confirm(session, process_id):
+            run_script(database_url, f"SELECT pg_terminate_backend({process_id}, 30000);")
+            meanwhile()
+            session.execute(PROCESS_ID)
+
+        app.queue("default", slots=1)
+        return states_after(queue, app, identify.message())[1]
+
+    return run
 
 
 def states_after(queue, app, message):
@@ -65,33 +73,35 @@ def states_after(queue, app, message):
     return [outcome.state for outcome in run_claimable(queue, app)]
 
 
-@pytest.mark.parametrize("declared_by", ["function", "sender"])
-def test_4_26_a_dead_connection_can_cost_an_attempt_but_not_the_last(
-    queue, app, clock, kill_used_connection, declared_by
-):
-    @app.task(session=True, max_attempts=2 if declared_by == "function" else 5)
-    def confirm(session):
-        session.execute(PROCESS_ID)
-
-    kill_used_connection()
-    message = confirm.message() if declared_by == "function" else confirm.using(max_attempts=2).message()
-    assert states_after(queue, app, message) == ["pending"]
-    kill_used_connection()
-    clock.advance(LEASE_SECONDS)
-    assert [(outcome.state, outcome.attempt) for outcome in run_claimable(queue, app)] == [("done", 2)]
+def test_4_26_a_busy_workers_dead_connection_can_cost_an_attempt(state_on_dead_connection):
+    assert state_on_dead_connection() == "pending"
 
 
-def test_4_26_an_idle_worker_loses_no_attempt(queue, app, kill_used_connection, monkeypatch):
-    kill_used_connection()
+@pytest.mark.parametrize(
+    "options",
+    [{"max_attempts": 1}, {"using": {"max_attempts": 1}}, {"permanent": Exception}, {"expires_in": 30, "backoff": 60}],
+    ids=["function", "sender", "permanent", "deadline"],
+)
+def test_4_26_a_dead_connection_never_costs_the_last_attempt(state_on_dead_connection, options):
+    assert state_on_dead_connection(**options) == "done"
+
+
+def test_4_26_an_idle_worker_loses_no_attempt(state_on_dead_connection, monkeypatch):
     monkeypatch.setattr(checkouts, "TRUST_SECONDS", 1e-6)
-    assert states_after(queue, app, app.tasks["identify"].message()) == ["done"]
+    assert state_on_dead_connection() == "done"
 
 
-def test_4_26_after_one_lost_connection_the_others_are_tested(queue, app, plain_engine, kill_used_connection):
+def test_4_26_after_one_lost_connection_the_others_are_tested(plain_engine, state_on_dead_connection):
     with plain_engine.connect() as other:
-        kill_used_connection()
-        other.invalidate()
-    assert states_after(queue, app, app.tasks["identify"].message()) == ["done"]
+        assert state_on_dead_connection(other.invalidate) == "done"
+
+
+def test_4_26_a_new_worker_tests_the_connections_of_an_earlier_one(queue, app, database_url):
+    """In a test, each `run_claimable` has its own event loop, whose end makes asyncpg's connections unusable."""
+    identify = app.task(lambda session: session.scalar(PROCESS_ID), name="identify", session=True)
+    states_after(queue, app, identify.message())
+    run_script(database_url, f"SELECT pg_terminate_backend({queue.tasks()[0].result}, 30000);")
+    assert states_after(queue, app, identify.message()) == ["done"]
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import math
 from bisect import bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
 
@@ -17,14 +17,13 @@ from recovery.model.encoding.canonical import canonical_json
 from recovery.model.messages import FUNCTION_KEY
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
-from recovery.storage.settings import checked_backoff
 from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.batches.outages import Outages
 from recovery.worker.batches.small_calls import SmallCalls
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
-from recovery.worker.execution.gate import max_attempts_of
+from recovery.worker.execution.gate import can_spare_attempt
 from recovery.worker.execution.interruptions import Interruption
 
 WAIT_SECONDS_MAX: Final = 1.0
@@ -80,8 +79,6 @@ class Batcher:
         self._tasks_max = tasks_max
         self.claim_size = tasks_max
         """How many tasks to claim for each free slot."""
-        backoff = callee.backoff or checked_backoff(queue.settings.backoff, "backoff")
-        self._backoff = replace(backoff, jitter=False)
         self._begun: deque[Sequence[Attempt]] = deque()
         """The parts of split calls. They run first, and are never released for being late."""
         self._new: deque[Sequence[Attempt]] = deque()
@@ -141,11 +138,8 @@ class Batcher:
     def _may_merge(self, attempt: Attempt) -> bool:
         """Return whether a task can afford to lose this attempt to another task's timeout or crash."""
         claim = attempt.claim
-        claimed_at = claim.lease_until - self._queue.settings.lease_seconds
-        has_time = claimed_at + self._backoff.seconds(claim.attempt) < claim.deadline
-        has_attempts = claim.attempt < max_attempts_of(self._queue, attempt)
         cannot_have_hung = claim.attempt == 1 or self._labels.get(claim.task_id) == (RAISED_ALONE, claim.attempt - 1)
-        return cannot_have_hung and has_time and has_attempts and claim.budget_usd is None
+        return cannot_have_hung and can_spare_attempt(self._queue, attempt) and claim.budget_usd is None
 
     def _identity(self, attempt: Attempt) -> Identity:
         """Return what must be equal for tasks to share a call: the sender, the other arguments and carried values."""

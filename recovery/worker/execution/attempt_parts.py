@@ -158,6 +158,7 @@ class SessionUse:
     guard: SessionGuard | None = None
     pinged_engine: Engine | None = None
     """The engine of the function's session, if its connections may need a ping before use."""
+    may_skip_ping = False
     has_sent_commit = False
     """Whether the worker tried to commit the function's session. If so, only the task's row shows the outcome."""
     answer: Updated | None = None
@@ -175,9 +176,10 @@ class SessionUse:
     connections: WeakSet[PoolProxiedConnection] | None = None
     """The connections that the handler checked out of a pool. They are tracked only for handlers that take steps."""
 
-    def ping_connections_of(self, engine: Engine) -> None:
-        """Test each connection of this engine before the attempt uses it, unless it has just committed a task."""
+    def ping_connections_of(self, engine: Engine, *, may_skip: bool) -> None:
+        """Test each connection of this engine before its use. `may_skip` exempts one that has just committed a task."""
         self.pinged_engine = engine
+        self.may_skip_ping = may_skip
 
     def open(self, guard: SessionGuard) -> None:
         """Record that the function is about to get its session."""

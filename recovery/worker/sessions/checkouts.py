@@ -21,8 +21,8 @@ TRUST_SECONDS: Final = 0.1
 _COMMITTED_AT: Final = "recovery.committed_at"
 
 _is_worker_process = threading.Event()
-_last_loss_at = -math.inf
-"""When any pool of this process last discarded a broken connection. Any thread may write it."""
+_distrusted_at = -math.inf
+"""When `end_trust` was last called, in any thread."""
 
 
 def guard_all_connections() -> None:
@@ -35,7 +35,7 @@ def guard_all_connections() -> None:
 def listen_to_checkouts() -> None:
     """Prepare each connection that a task or a hook takes from a pool."""
     sa.event.listen(sa.Pool, "checkout", _before_task_uses)
-    sa.event.listen(sa.Pool, "invalidate", _record_loss)
+    sa.event.listen(sa.Pool, "invalidate", end_trust)
 
 
 def record_commit(connection: sa.Connection) -> None:
@@ -43,9 +43,10 @@ def record_commit(connection: sa.Connection) -> None:
     connection.info[_COMMITTED_AT] = time.monotonic()
 
 
-def _record_loss(*_: object) -> None:
-    global _last_loss_at
-    _last_loss_at = time.monotonic()
+def end_trust(*_: object) -> None:
+    """Ping every connection before its next use, for example because another one was lost."""
+    global _distrusted_at
+    _distrusted_at = time.monotonic()
 
 
 def _before_task_uses(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
@@ -67,6 +68,6 @@ def _before_task_uses(driver: Any, _record: object, pooled: sa.PoolProxiedConnec
 
 def _needs_ping(pooled: sa.PoolProxiedConnection, attempt: Attempt) -> bool:
     """Return False only if the connection has just worked, and the task could be tried again if it were dead."""
-    trusted_since = max(_last_loss_at, time.monotonic() - TRUST_SECONDS)
+    trusted_since = max(_distrusted_at, time.monotonic() - TRUST_SECONDS)
     is_trusted = pooled.info.get(_COMMITTED_AT, -math.inf) > trusted_since
-    return not is_trusted or attempt.claim.is_last_attempt  # A last attempt never shares a batch's call.
+    return not (is_trusted and attempt.session.may_skip_ping)
