@@ -53,7 +53,7 @@ class CpuMeter:
         self._elapsed_seconds = time.monotonic() - started
 
     def figures(self, task_count: int, readings: Sequence[Reading]) -> dict[str, float]:
-        """Return the load of the machine, if it is known, and that of the busiest process."""
+        """Return the load of the machine, if it is known, and that of the processes."""
         figures = {}
         if self._total_seconds > 0:
             figures["cpu_percent"] = 100 * self._busy_seconds / self._total_seconds
@@ -61,7 +61,9 @@ class CpuMeter:
         by_process: dict[float, list[float]] = {}
         for reading in readings:
             by_process.setdefault(reading.process_id, []).append(reading.cpu_seconds)
-        busiest_seconds = max([self._own_seconds, *map(spread, by_process.values())])
+        worker_seconds = list(map(spread, by_process.values()))
+        figures["worker_cpu_ms_per_task"] = 1000 * sum(worker_seconds) / task_count
+        busiest_seconds = max([self._own_seconds, *worker_seconds])
         return figures | {"process_cpu_percent": 100 * busiest_seconds / self._elapsed_seconds}
 
 

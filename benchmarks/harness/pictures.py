@@ -167,7 +167,8 @@ def _contention(figure: Figure, points: list[Point]) -> None:
 
 def _distant_row(part: SubFigure, points: list[Point]) -> None:
     distance_ms = median(point["round_trip_ms"] for point in points)
-    heading = f"{points[0]['database']}, {distance_ms:.0f} ms away, with handlers that wait 20 ms (both simulated)"
+    heading = f"{points[0]['database']}, {distance_ms:.0f} ms away, with handlers that wait 20 ms"
+    heading += " (both simulated)" if points[0]["added_delay_ms"] else ""
     part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
     rates, waits, batches = part.subplots(1, 3, width_ratios=(2, 1, 1.1))
     rows = _grouped(points, "{worker}")

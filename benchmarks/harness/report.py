@@ -35,6 +35,7 @@ from .measure import (
 
 SYNCS = 50
 GAP = "  "
+CPU_COLUMNS = {"worker_cpu_ms_per_task": "worker_CPU_ms", "cpu_ms_per_task": "total_CPU_ms"}
 CONTENTION = ("contention", "distant")
 """The scenarios whose reports begin with a summary."""
 
@@ -65,14 +66,14 @@ def _summary(section: Section) -> tuple[str, list[Point]]:
         name = _summary_name(row, rows)
         line = lines.setdefault(name, {"worker": name})
         line["1_worker" if row["workers"] == 1 else f"{row['workers']}_workers"] = row["tasks_per_second"]
-        if row["workers"] == most and "cpu_ms_per_task" in row:
-            line["CPU_ms_per_task"] = row["cpu_ms_per_task"]
+        if row["workers"] == most:
+            line |= {column: row[figure] for figure, column in CPU_COLUMNS.items() if figure in row}
     caption = (
         f"Tasks per second on {database}, with "
-        f"{'a simulated distance' if section.name == 'distant' else 'no added delay'}. "
+        f"{'a simulated distance' if rows[0].get('added_delay_ms') else 'no added delay'}. "
         "A claim takes one task, unless the row names a batch. "
         f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction. '
-        "CPU time is that of the whole machine, with the most workers."
+        "CPU times are for one task, with the most workers. The total is the whole machine's, including other programs."
     )
     return caption, [lines[name] for name in sorted(lines, key=lambda name: (", batch" in name, name.lower()))]
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import sqlalchemy as sa
@@ -20,11 +20,9 @@ def session_factory(kind: str, url: str, pool_size: int) -> Any:
     from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
     url_without_options = url.replace(":", "+asyncpg:", 1).partition("?")[0]
-    return async_sessionmaker(
-        create_async_engine(
-            url_without_options, async_creator=lambda: connect_asyncpg(url, "worker"), pool_size=pool_size
-        )
-    )
+    connect = partial(connect_asyncpg, url, "worker")
+    engine = create_async_engine(url_without_options, async_creator=connect, pool_size=pool_size, max_overflow=0)
+    return async_sessionmaker(engine)
 
 
 def committing_handler(kind: str, url: str, pool_size: int, tasks: int) -> Callable[[int], Any]:

@@ -130,8 +130,8 @@ def backlog(url, tasks, counts_connections=False, **form):
             yield from measure_backlog(url, worker, unconfirmed, tasks=tasks, counts_connections=counts_connections)
 
 
-def serve_handler(url, tasks, handler, slots):
-    """The worker of `same-handler`. Its batches are the largest that its limit allows."""
+def serve_handler(url, tasks, handler, slots, has_limit=True):
+    """The worker of `same-handler`. With a limit, its batches are the largest that this allows."""
     from order_handlers import committing_handler  # The other scenarios do not load SQLAlchemy.
 
     function = committing_handler(handler, url, slots, tasks)
@@ -146,7 +146,8 @@ def serve_handler(url, tasks, handler, slots):
             order_id = int(job.payload)
             await (function(order_id) if is_async else asyncio.to_thread(function, order_id))
 
-        await queuer.qm.run(batch_size=slots // 2, max_concurrent_tasks=slots)
+        settings = {"batch_size": slots // 2, "max_concurrent_tasks": slots} if has_limit else {}
+        await queuer.qm.run(**settings)
 
     uvloop.run(run())
 

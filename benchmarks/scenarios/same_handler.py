@@ -4,9 +4,11 @@ Each task updates one order on PostgreSQL: with one statement on an asyncpg pool
 `AsyncSession` on asyncpg. The handler commits by itself, so a crash can repeat its UPDATE. With `session=True`,
 recovery instead commits the UPDATE together with the task's result, so that it takes effect exactly once.
 
-pgqueuer cannot be limited to fewer than two tasks at once, so it runs two where the others run one.
+A pgqueuer worker's own limit cannot be below two tasks at once, so it runs two where the others run one. By default it
+has no limit, and keeps claiming while its handlers wait for one of the ten connections. That is the row "no limit".
 
-The ratio is the speed of the row "recovery" divided by that of another row, as the median of the rounds' ratios.
+The ratio is the speed of the row "recovery" divided by that of another row, as the median of the rounds' ratios. So a
+ratio of 2 means that a row has half that speed.
 """
 
 from __future__ import annotations
@@ -33,6 +35,8 @@ def _group(handler: str, slots: int) -> list[Row]:
         Row("pgqueuer", f"pgqueuer, {at_once} at once", queues.PGQUEUER, options={"slots": at_once}),
         Row("no-queue", "no queue", queues.NO_QUEUE),
     ]
+    if slots > 1:
+        rows.insert(2, Row("pgqueuer", "pgqueuer, no limit", queues.PGQUEUER, options={"has_limit": False}))
     scale = 0.5 if slots == 1 else 1.5
     if handler == "asyncpg pool":
         scale *= 2

@@ -30,7 +30,7 @@ def _judge_distant(points: Sequence[Point]) -> str:
         f"With {_counted(most, 'worker')} and {points[0]['database']} {two_digits(distance_ms)} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
         f"`TaskRepository` {_compare(_rates(crowded, worker=COMBINING), skipping, 'plain SKIP LOCKED')}. "
-        f"{_cpu_warning(points, 'raise --delay-ms or lower --workers')}{NOTHING_LOST}."
+        f"{_cpu_warning(points, 'Stop other programs, raise --delay-ms or lower --workers')}{NOTHING_LOST}."
     )
 
 
@@ -47,16 +47,16 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
     return (
         f"With {_counted(most, 'worker')} on SQLite, `recovery work` {speed}. "
         f"SQLite has one write lock, and waiting for it took {waiting_percent:.0f}% of the time in transactions. "
-        f"{_cpu_warning(points, 'lower --processes, --batch or --slots')}{NOTHING_LOST}."
+        f"{_cpu_warning(points, 'Stop other programs, or lower --processes')}{NOTHING_LOST}."
     )
 
 
 def _cpu_warning(points: Sequence[Point], remedy: str) -> str:
-    """Return sentences that say where the CPU limited the rates, or nothing if it is known that it did not."""
-    if counts := sorted({row["workers"] for row in medians(points) if cpu.is_limited(row)}):
+    """Return sentences that say where the CPU limited competing workers, or nothing if it did not."""
+    if counts := sorted({row["workers"] for row in medians(points) if cpu.is_limited(row)} - {1}):
         return (
             f"The CPU limited the rates marked * (workers: {', '.join(map(str, counts))}), so they say little "
-            f"about locks. For a fair comparison, {remedy}. "
+            f"about locks. {remedy}. "
         )
     if not any("cpu_percent" in point for point in points):
         return "The machine's load is unknown, so the CPU may have limited the rates. Install psutil to see it. "
