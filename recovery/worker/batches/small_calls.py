@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from recovery.errors import RecoveryError
+from recovery.model.inputs.new_limits import start_limits_of
 from recovery.model.messages import FUNCTION_KEY, Claim
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -64,8 +65,8 @@ class SmallCalls:
         with suppress(RecoveryError):
             for status in self._queue.queues(with_ended=False):
                 if status.queue == queue and (limit := status.limit) is not None:
-                    values = {"rate": limit.rate, "running": limit.running}
-                    return ", ".join(f"{name}={value}" for name, value in values.items() if value)
+                    values = start_limits_of(limit)
+                    return ", ".join(f"{name}={value}" for name, value in values.items() if name != "fair")
         return "rate or running"
 
     def _warn(self, cause: str) -> None:
