@@ -726,7 +726,7 @@ def test_4_42_run_request_waits_for_the_end_of_a_postponement(queue, way):
     assert run_request(queue, way.app, queue.send("campaign", {}).task_id).result == [8]
 
 
-def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way, clock):
+def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way):
     @way.task(batch=10)
     def weekdays(days: list[date]):
         days.sort()
@@ -735,40 +735,55 @@ def test_4_41_a_dict_gives_each_task_the_results_of_its_own_items(queue, way, cl
     queue.send_all([weekdays.message([date(2024, 1, day) for day in days]) for days in ([3, 1], [2], [3], [9])])
     run_claimable(queue, way.app)
     assert column(queue, "result") == [[2, 0], [1], [2], None]
-    clock.advance(60)
-    run_claimable(queue, way.app)
     assert "lacks 1 of 1 items" in column(queue, "reason")[3]
 
 
-def test_4_41_a_dict_that_lacks_items_fails_only_the_attempts_of_their_tasks(queue, way, clock):
+def test_4_41_only_the_tasks_whose_items_a_dict_lacks_run_again_and_that_costs_no_attempt(queue, way):
     calls = []
 
     @way.task(batch=10)
     def look_up(numbers: list[int]):
         calls.append(list(numbers))
-        return dict.fromkeys(numbers[:3], "found")
+        return {number: "found" for number in numbers[:3] if number != 6}
 
-    send_each(queue, look_up, range(5))
+    send_each(queue, look_up, range(8))
     run_claimable(queue, way.app)
-    assert column(queue, "state") == ["done"] * 3 + ["pending"] * 2
-    assert "lacks an item" in column(queue, "last_error")[3]
-    clock.advance(60)
-    run_claimable(queue, way.app)
-    assert column(queue, "result") == [["found"]] * 5
-    assert sorted(number for call in calls for number in call) == [0, 1, 2, 3, 3, 4, 4]
+    assert calls == [[0, 1, 2, 3, 4, 5, 6, 7], [3, 4, 5, 6, 7], [6, 7], [6]]
+    assert (column(queue, "state"), column(queue, "attempts")) == (["done"] * 6 + ["failed", "done"], [1] * 8)
+
+
+@pytest.mark.parametrize(("event", "state"), [("cancel", "cancelled"), ("stop", "pending")])
+def test_4_41_a_task_whose_item_is_missing_does_not_run_again_after_a_cancel_or_a_stop(queue, way, event, state):
+    calls = []
+
+    @way.task(batch=10)
+    def look_up(numbers: list[int]):
+        calls.append(list(numbers))
+        queue.cancel(column(queue, "task_id")[1]) if event == "cancel" else worker.stop()
+        return {0: "found"}
+
+    send_each(queue, look_up, range(2))
+    worker = Worker(queue, way.app)
+    worker.run(drain=True)
+    assert (calls, column(queue, "state")) == ([[0, 1]], ["done", state])
 
 
 @plain
 @pytest.mark.parametrize(
-    ("result", "has_session", "states"),
-    [({0: 7}, True, ["done", "failed"]), ({}, False, ["failed"] * 2), (Counter([0, "1"]), False, ["done", "failed"])],
-    ids=["session", "all are missing", "defaults and other keys"],
+    ("result", "has_session"),
+    [({0: 7}, True), ({}, False), (Counter([0, "1"]), False), ({0: OSError()}, False)],
+    ids=["session", "all are missing", "defaults and other keys", "no task is done"],
 )
-def test_4_41_other_dicts_that_lack_items_split_the_call(shop, result, has_session, states):
-    function = (lambda session, numbers: result) if has_session else (lambda numbers: result)
+def test_4_41_other_dicts_that_lack_items_split_the_call(shop, result, has_session):
+    def look_up(numbers):
+        calls.append(list(numbers))
+        return result
+
+    calls = []
+    function = (lambda session, numbers: look_up(numbers)) if has_session else look_up
     send_each(shop.queue, shop.app.task(function, name="look_up", batch=10, session=has_session), range(2))
     run_claimable(shop.queue, shop.app)
-    assert column(shop.queue, "state") == states
+    assert (calls, column(shop.queue, "state")[1]) == ([[0, 1], [0], [1]], "failed")
 
 
 @plain

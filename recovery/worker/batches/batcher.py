@@ -203,8 +203,8 @@ class Batcher:
         return 0.0
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
-        """Let the tasks of a call run again, in smaller calls. Return those that have lost their claims instead."""
-        lost = {member: member.interruption for member in call.members if member.interruption is not None}
+        """Let a call's tasks without an outcome run again, in smaller calls. Return those with lost claims instead."""
+        lost = {member: member.interruption for member in call.repeated_members() if member.interruption is not None}
         first = call.members[0]
         if first not in self._splits:
             self._splits |= dict.fromkeys(call.members, _Split(len(call.members)))

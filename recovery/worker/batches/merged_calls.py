@@ -12,7 +12,7 @@ from recovery.model.exchange import LOST, Exchange
 from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.storage.log import warn_once
 from recovery.worker import endings
-from recovery.worker.batches.results import errors_in, values_of
+from recovery.worker.batches.results import errors_in, lacks_items, parts_of, values_of
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 
 SENDS_AGAIN: Final = (
@@ -55,6 +55,8 @@ class MergedCall(Attempt):
         """The outcome of each task, once the function has returned a valid result."""
         self.errors: dict[Attempt, BaseException] = {}
         """The exceptions that the function has returned for single tasks."""
+        self._unanswered: list[Attempt] = []
+        """The tasks with an item that the function's dict lacks."""
 
     @property
     def members(self) -> Sequence[Attempt]:
@@ -68,14 +70,16 @@ class MergedCall(Attempt):
         values = values_of(self, result)
         results = []
         failed = {}
-        start = 0
-        for member in self._members:
-            end = start + (member.item_count or 0)
-            part = None if values is None else values[start:end]
+        parts = [None] * len(self._members) if values is None else parts_of(self, values)
+        for member, part in zip(self._members, parts, strict=True):
             if errors := errors_in(part):
                 failed[member] = errors[0]
-            results.append(ending_of(member, errors[0] if errors else part))
-            start = end
+                results.append(ending_of(member, errors[0]))
+            elif lacks_items(part):
+                self._unanswered.append(member)
+                results.append(endings.released(member.claim))  # This only fills its place in the list.
+            else:
+                results.append(ending_of(member, part))
         self.results = results
         self.errors = failed
         return max(results, key=lambda ending: (ending.pause is not None, ending.kind is Kind.DONE))
@@ -115,8 +119,14 @@ class MergedCall(Attempt):
         if self.is_split and error is not None and not isinstance(error, NotForAll):
             self.error_origin = handlers.origin(error)
 
+    def repeated_members(self) -> Sequence[Attempt]:
+        """Return the tasks that must run again in the same attempt."""
+        return self._members if self.is_split else self._unanswered
+
     def parts(self) -> list[Sequence[Attempt]]:
-        """Return the groups in which to try the tasks again: with and without the doubted ones, or else the halves."""
+        """Return the groups for those tasks. After a split: with and without the doubted ones, or else the halves."""
+        if not self.is_split:
+            return [self._unanswered]
         members = self._members
         if 0 < len(self.doubted) < len(members):
             doubted = [member for member in members if member in self.doubted]

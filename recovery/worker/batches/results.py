@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from operator import is_not
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.handlers import Retry
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.execution.attempt import Attempt
@@ -17,7 +17,8 @@ WRONG_RESULT: Final = (
     "{name} has batch=, so it must return None, or a dict or a list with one value for each item. It returned "
     "{returned}."
 )
-MISSING: Final = "{name} returned a dict that lacks an item of this task"
+MISSING: Final = object()
+"""The value of an item that a merged call's dict lacks."""
 REORDERED: Final = (
     "{name} reordered its list of items, so its results cannot be matched to their tasks, which now run one by one. "
     "Sort a copy with sorted(), or return a dict from item to result."
@@ -39,6 +40,17 @@ def values_of(call: Attempt, result: Any) -> list[Any] | None:
         warn_once(REORDERED.format(name=call.callee.name))
         raise InvalidEnvelope(REORDERED.format(name=call.callee.name), field="result")
     return result
+
+
+def parts_of(call: Attempt, values: Sequence[Any]) -> list[list[Any]]:
+    """Divide the values of a call's items among its tasks."""
+    remaining = iter(values)
+    return [list(islice(remaining, member.item_count or 0)) for member in call.members]
+
+
+def lacks_items(values: Sequence[Any] | None) -> bool:
+    """Return whether any of these values is `MISSING`."""
+    return any(value is MISSING for value in values or ())
 
 
 def errors_in(values: Sequence[Any] | None) -> list[BaseException]:
@@ -70,15 +82,10 @@ def _in_order(call: Attempt, result: Mapping[Any, Any]) -> list[Any]:
     has_defaults = hasattr(result, "__missing__") and result.keys() <= set(items)
     if has_defaults or not missing:
         return [result[item] for item in items]
-    if (
-        call.is_merged
-        and call.callee.new_session is None
-        and missing < len(items)
-        and not hasattr(result, "__missing__")
-    ):
-        return [
-            result[item] if item in result else Retry(None, MISSING.format(name=call.callee.name)) for item in items
-        ]
+    if call.callee.new_session is None and not hasattr(result, "__missing__"):
+        values = [result.get(item, MISSING) for item in items]
+        if any(part and not (lacks_items(part) or errors_in(part)) for part in parts_of(call, values)):
+            return values
     raise _wrong_result(call, f"a dict that lacks {missing} of {len(items)} items; its keys must be the items")
 
 

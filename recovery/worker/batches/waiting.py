@@ -127,13 +127,14 @@ class Batches:
 
     def _collect_merged(self, batcher: Batcher, call: MergedCall, ending: Ending) -> None:
         self._run.attempts.remove(call)
-        if not call.is_split:
-            outcomes = dict(zip(call.members, call.member_endings(ending), strict=True))
-        else:
-            if self._ledger is not None:
-                self._ledger.put_back(call)
+        outcomes = {} if call.is_split else dict(zip(call.members, call.member_endings(ending), strict=True))
+        if repeated := call.repeated_members():
+            for member in repeated:
+                outcomes.pop(member, None)
+                if self._ledger is not None:
+                    self._ledger.put_back(member)
             lost = batcher.split(call)
-            outcomes = {member: endings.of_interruption(member.claim, reason) for member, reason in lost.items()}
+            outcomes |= {member: endings.of_interruption(member.claim, reason) for member, reason in lost.items()}
         for member in outcomes:
             member.leave_call(call)
         self._end(batcher, outcomes)
