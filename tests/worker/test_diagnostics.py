@@ -109,7 +109,7 @@ def test_a_row_in_an_error_is_not_loaded(queue, way, customer):
     assert sa.inspect(customer).expired
 
 
-def test_a_step_does_not_compare_the_values_of_rows(queue, session, customer):
+def test_a_step_may_assign_a_value_that_cannot_be_compared(queue, session, customer):
     def handler(_, task):
         session.refresh(customer)
         customer.status = Incomparable()

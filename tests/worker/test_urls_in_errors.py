@@ -38,7 +38,9 @@ def explain_after(open_queue):
         ("http://a.test:80/me@b.test", "http://a.test:80/me@b.test", "http://a.test:80"),
         ("(https://a.test/?to=/b?token=S&n=1)", "(https://a.test/?to=/b?token=***&n=1)", "(https://a.test)"),
         ("with url: /bot7?key=S (Caused", "with url: /bot7?key=*** (Caused", "with url: *** (Caused"),
-        ("no /etc/hosts, key=7", "no /etc/hosts, key=7", "no /etc/hosts, key=7"),
+        ("Invalid URL '/bot7?q=a b'.", "Invalid URL '/bot7?q=a b'.", "Invalid URL '***'."),
+        ["no '/etc/hosts' in row id=7;key=color"] * 3,
+        ['{"url":"https://a.test","user":"me@b.test"}'] * 3,
     ],
 )
 def test_8_21_an_error_loses_a_urls_secrets_and_a_wrapped_one_its_path_too(explain_after, message, own, wrapped):

@@ -36,7 +36,7 @@ BAD_ENDS: Final = {
 HOP_LIMIT_ADVICE: Final = "See max_hops and chain_tasks_max. To continue a long job, return NextChunk."
 STEP_WARNINGS: Final = {
     kinds.STEPS_DIFFER: "differed from stored steps, and may have skipped or repeated an effect,",
-    kinds.STEP_UNCOMMITTED: "skipped a step whose uncommitted changes may be lost (commit inside each step)",
+    kinds.STEP_UNCOMMITTED: "skipped a step that had not committed its changes, which may be lost,",
     kinds.ONCE_LATE: "had a `once` function that returned too late, and may have run twice,",
     kinds.EVENT_REPEATED: "got the same event twice, because a loop waits for the same name again,",
     kinds.EVENT_LATE: "may have missed an event, because it arrived after the wait had expired,",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from operator import is_
 from typing import TYPE_CHECKING, Any
@@ -99,16 +100,16 @@ class DetachedObjects:
 
 
 def was_assigned_since(row: Any, before: dict[str, object]) -> bool:
-    """Return whether an ORM object has an unflushed value that is not in this copy of its `vars`.
-
-    Values are compared by identity, so this loads no attribute, and runs none of the application's code.
-    """
+    """Return whether an ORM object has an unflushed change that this copy of its `vars` lacks. Nothing is loaded."""
     values = vars(row)
     if len(values) == len(before) and all(map(is_, values.values(), before.values())):
         return False
     state = sa.inspect(row)
     assigned = (values.keys() & state.mapper.attrs.keys()) - state.unmodified
-    return any(name not in before or before[name] is not values.get(name) for name in assigned)
+    names = (name for name in assigned if name not in before or before[name] is not values.get(name))
+    with suppress(Exception):  # SQLAlchemy compares the old value with the new, which runs the code of their type.
+        return any(state.attrs[name].history.has_changes() for name in names)
+    return True
 
 
 def _has_changes_of(copy: InstanceState[Any], original: InstanceState[Any]) -> bool:

@@ -6,7 +6,7 @@ Sessions and transactions are referenced weakly, so that a forgotten session sti
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -30,19 +30,19 @@ _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictio
 
 
 class _Unflushed:
-    """A snapshot of what a session has yet to flush. It loads no attribute, and compares no values."""
+    """A snapshot of the rows that a session has yet to flush."""
 
-    def __init__(self, session: Session) -> None:
-        self._new = session.new
-        self._deleted = session.deleted
-        self._attributes = {id(row): vars(row).copy() for row in (*self._new, *session.dirty)}
+    def __init__(self, changed: Iterable[object] = (), deleted: Iterable[object] = ()) -> None:
+        self._attributes = {id(row): vars(row).copy() for row in changed}
+        self._deleted = set(map(id, deleted))
         self.is_empty = not (self._attributes or self._deleted)
 
     def has_grown(self, session: Session) -> bool:
         """Return whether the session has further changes now."""
-        if session.new - self._new or session.deleted - self._deleted:
+        new = session.new
+        if set(map(id, new)) - self._attributes.keys() or set(map(id, session.deleted)) - self._deleted:
             return True
-        return any(was_assigned_since(row, self._attributes.get(id(row), {})) for row in (*self._new, *session.dirty))
+        return any(was_assigned_since(row, self._attributes.get(id(row), {})) for row in (*new, *session.dirty))
 
 
 class StepWrites:
@@ -70,7 +70,8 @@ class StepWrites:
         """Record that a step's function is about to run."""
         self._step = number
         with suppress(RuntimeError):  # Another of the handler's threads may be changing a session.
-            self._earlier.update({session: _Unflushed(session) for session in self._watched})
+            for session in self._watched:
+                self._earlier[session] = _Unflushed([*session.new, *session.dirty], session.deleted)
 
     def collect(self) -> None:
         """Record what the step has left so far. Call this before the handler can close its sessions."""
@@ -137,11 +138,7 @@ class StepWrites:
             self._locked_files.pop(session, None)
 
     def _note_unflushed(self, session: Session) -> None:
-        if self._step is None:
-            return
-        earlier = self._earlier.get(session)
-        has_changes = earlier.has_grown(session) if earlier else not _Unflushed(session).is_empty
-        if has_changes:
+        if self._step is not None and self._earlier.get(session, _Unflushed()).has_grown(session):
             self._note_change(session)
 
     def _note_change(self, session: Session) -> None:

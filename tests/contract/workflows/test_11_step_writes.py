@@ -360,3 +360,13 @@ def test_11_37_loading_an_attribute_of_a_changed_row_is_no_change(queue, books):
         task.sleep(1)
 
     assert not is_flagged_after(queue, handler)
+
+
+@only_sqlite
+def test_11_37_assigning_the_value_that_a_row_has_is_no_change(queue, books):
+    def handler(_, task):
+        with orm.Session(books) as session:
+            task.once(lambda: session.merge(Credit(id=1, cents=1)).id)
+        task.sleep(1)
+
+    assert not is_flagged_after(queue, handler)
