@@ -752,6 +752,25 @@ def test_4_41_only_the_tasks_whose_items_a_dict_lacks_run_again_and_that_costs_n
     assert (column(queue, "state"), column(queue, "attempts")) == (["done"] * 6 + ["failed", "done"], [1] * 8)
 
 
+@plain
+def test_4_46_deleted_rows_are_no_outage_although_a_call_with_only_those_raises(queue, way, caplog):
+    @way.task(batch=32)
+    def embed(numbers: list[int]):
+        return {max(number for number in numbers if number == 0): "embedded"}
+
+    def report(outcome):
+        outcomes.append(outcome)
+        if len(outcomes) == 32:
+            worker.stop()
+
+    outcomes = []
+    send_each(queue, embed, range(32))
+    worker = Worker(queue, way.app, report=report)
+    worker.run()
+    assert column(queue, "attempts") == [1] * 32
+    assert "Calls keep failing" not in caplog.text
+
+
 @pytest.mark.parametrize(("event", "state"), [("cancel", "cancelled"), ("stop", "pending")])
 def test_4_41_a_task_whose_item_is_missing_does_not_run_again_after_a_cancel_or_a_stop(queue, way, event, state):
     calls = []

@@ -38,8 +38,9 @@ def explain_after(open_queue):
         ("http://a.test:80/me@b.test", "http://a.test:80/me@b.test", "http://a.test:80"),
         ("(https://a.test/?to=/b?token=S&n=1)", "(https://a.test/?to=/b?token=***&n=1)", "(https://a.test)"),
         ("with url: /bot7?key=S (Caused", "with url: /bot7?key=*** (Caused", "with url: *** (Caused"),
-        ("Invalid URL '/bot7?q=a b'.", "Invalid URL '/bot7?q=a b'.", "Invalid URL '***'."),
-        ["no '/etc/hosts' in row id=7;key=color"] * 3,
+        ("Invalid URL '/bot7?q=a b'.", "Invalid URL '/bot7?q=a b'.", "Invalid URL ***."),
+        ('control characters. "/bot7 b"', 'control characters. "/bot7 b"', "control characters. ***"),
+        ["no '/data/hourly' in row id=7;key=color"] * 3,
         ['{"url":"https://a.test","user":"me@b.test"}'] * 3,
     ],
 )
