@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Literal, NoReturn
 from uuid import UUID
 from weakref import WeakKeyDictionary
@@ -21,6 +22,7 @@ from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import field_names, is_mapped
+from recovery.model.validation import JSON_VALUES_MAX
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -486,7 +488,8 @@ def _snapshot_of(deps: object) -> object:
                 continue
             seen.add(id(part))
             if issubclass(kind, dict | list | tuple | set):
-                parts += part.items() if isinstance(part, dict) else part
+                items = part.items() if isinstance(part, dict) else part
+                parts += islice(items, max(0, JSON_VALUES_MAX - len(parts)))
             elif names := field_names(part):
                 read = vars(part).get if hasattr(part, "__dict__") else partial(getattr, part)  # It may have slots.
                 parts += map(read, names)

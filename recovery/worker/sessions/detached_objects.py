@@ -105,8 +105,8 @@ def was_assigned_since(row: Any, before: dict[str, object]) -> bool:
     if len(values) == len(before) and all(map(is_, values.values(), before.values())):
         return False
     state = sa.inspect(row)
-    assigned = (values.keys() & state.mapper.attrs.keys()) - state.unmodified
-    names = (name for name in assigned if name not in before or before[name] is not values.get(name))
+    assigned = set(state.mapper.attrs.keys()) - state.unmodified
+    names = (name for name in assigned if not before or before.get(name, ...) is not values.get(name, ...))
     with suppress(Exception):  # SQLAlchemy compares the old value with the new, which runs the code of their type.
         return any(state.attrs[name].history.has_changes() for name in names)
     return True

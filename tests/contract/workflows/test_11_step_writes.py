@@ -69,6 +69,7 @@ CHANGES = {
     "add": grant,
     "flush": lambda session: (grant(session), session.flush()),
     "assign": lambda session: setattr(session.get(Credit, 1), "cents", 7),
+    "unset": lambda session: delattr(session.get(Credit, 1), "cents"),
     "delete": lambda session: session.delete(session.get(Credit, 1)),
     "text": lambda session: session.execute(sa.text("update credits set cents = 7")),
     "bulk": lambda session: session.bulk_insert_mappings(Credit, [{"cents": 7}]),
