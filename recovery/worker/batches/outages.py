@@ -21,7 +21,7 @@ REMEMBERED_TASKS_MAX: Final = 50_000
 
 
 @dataclass
-class Phase:
+class TimedPhase:
     """A state that ends by itself, so many seconds after it last began."""
 
     seconds: float
@@ -43,7 +43,7 @@ class Probing:
     EXCLUSIVE_SECONDS: Final = 5.0
 
     def __init__(self, batch: int) -> None:
-        self.wary = Phase(WARY_SECONDS)
+        self.wary = TimedPhase(WARY_SECONDS)
         """Follows a failed probe. One failure is then enough for the next, as under a rate limit that returns."""
         self._failures_max = batch.bit_length()
         self._failures = 0
@@ -108,7 +108,7 @@ class Suspects:
         self._outages: dict[str, set[int]] = {}
         """The outages of each suspect, by task id. The number of successful calls before an outage identifies it."""
         self._few = 3 * batch
-        self._patient = Phase(self.PATIENCE_SECONDS)
+        self._patient = TimedPhase(self.PATIENCE_SECONDS)
         self._aside_since: float | None = None
 
     def __contains__(self, attempt: Attempt) -> bool:
@@ -192,10 +192,10 @@ class Throttling:
     WAITS_MAX: Final = 3
 
     def __init__(self, batch: int) -> None:
-        self.helped = Phase(SPARING_SECONDS)
+        self.helped = TimedPhase(SPARING_SECONDS)
         self.helped_against = SERVER_BUSY
         """The most recent kind of error that went away after a wait."""
-        self._given_up = Phase(WARY_SECONDS)
+        self._given_up = TimedPhase(WARY_SECONDS)
         self._failures_max = max(batch.bit_length(), min(3 * batch.bit_length(), batch // 2))
         self._does_waiting_help = False
         self._waits = 0
@@ -240,8 +240,8 @@ class Outages:
         self.throttling = Throttling(batch)
         self._sparing = Sparing()
         self.successes = 0
-        self._recovering = Phase(WARY_SECONDS)
-        self._after_outage = Phase(SPARING_SECONDS)
+        self._recovering = TimedPhase(WARY_SECONDS)
+        self._after_outage = TimedPhase(SPARING_SECONDS)
 
     def notice_end(self, call: Attempt, ending: Ending, now: float) -> float:
         """Record how a call has ended. Return the seconds to wait if the provider seems to be down, or else 0."""
