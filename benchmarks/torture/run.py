@@ -65,7 +65,8 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
     with database.new_tables() as tables:
         with tables.begin() as connection:
             connection.exec_driver_sql(f"CREATE TABLE {tables.prefix}applied (reply_id TEXT NOT NULL)")
-        _set_limits(tables, rate=f"{actors.LIMITS.per_second}/second", running=actors.LIMITS.running, fair=True)
+        rate = f"{actors.LIMITS.per_second}/second"
+        _set_limits(tables, rate=rate, running=actors.LIMITS.running, per_tenant=actors.LIMITS.per_tenant)
         batches.prepare(tables)
         chunks.prepare(tables)
         deletions.prepare(tables, actors.SENDER)

@@ -42,6 +42,7 @@ MEANINGS: Final = {
     "parent": "The task that sent this one.",
     "root": "The first task of its chain.",
     "keep": "The seconds after which the task is deleted, once it is done.",
+    "tenant": "Whose work this is.",
     "carried": "The text of the sender's context variables. Visible only if you may read the payload.",
     "waiting": "Tasks that can be claimed now.",
     "later": "Tasks that can only be claimed later.",

@@ -11,7 +11,9 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self
 
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, one_of, parse_time
+from recovery.model.messages import Tenant
 from recovery.model.states import OPEN, OUTCOME_UNKNOWN, RETRYING, TASK_STATES
+from recovery.model.tenants import TENANT
 
 PAGE_MAX: Final = 1_000
 COUNTED_MAX: Final = 10_000
@@ -67,6 +69,7 @@ class TaskFilter:
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks from this sender.")
     key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")
+    tenant: Tenant | None = criterion(TENANT, "Tenant", "--tenant NAME", "Only tasks of this tenant.")
     root: str | None = criterion(
         TEXT_KEY, "Chain", "--root ID", "Only this task (give its full id) and the tasks that followed from it."
     )

@@ -1,11 +1,4 @@
-"""Declare the options of a message, such as `priority`, in one place for the whole library.
-
-To add an option:
-
-- Declare it here.
-- Add it to the classes in `messages` and to `Queue.send`.
-- Add a column with the same name to the inbox or tasks table.
-"""
+"""Declare the options of a message, such as `priority`, in one place. `CONTRIBUTING.md` says how to add one."""
 
 from __future__ import annotations
 
@@ -19,6 +12,7 @@ from recovery.model.durations import ago
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
+from recovery.model.tenants import TENANT_OR_NONE
 from recovery.model.traces import TRACEPARENT
 from recovery.model.validation import DURATION_OF, TIME_MAX, checked_int
 
@@ -92,6 +86,12 @@ class Options:
         "waiting one. `unique` also skips the new task if yours is running. `debounce` runs only the last task of a "
         "burst, after its delay.",
         is_timing=True,
+    )
+    tenant: str | None = option(
+        None,
+        TENANT_OR_NONE,
+        "Whose work this is, such as a customer's id. Tenants take turns in a queue that has a limit for each tenant.",
+        is_content=False,
     )
     budget_usd: float | None = option(
         None, BUDGET, "The budget in US dollars for the task and all its descendants.", is_shown=False

@@ -28,7 +28,7 @@ class QueueLimit:
     """The limits of a queue, as set by `Queue.limit`.
 
     - `held_until`: set while a handler has paused the queue for all workers, by raising `Postponed(everywhere=True)`.
-    - `reason`: set if no further task can start now, and says why.
+    - `reason`: set if a limit keeps the task that has waited longest from starting, and says why.
     """
 
     rate: str | None = None
@@ -37,9 +37,11 @@ class QueueLimit:
     held_until: float | None = None
     reason: str | None = field(default=None, repr=False)
     backlog: int | None = None
+    per_tenant: int | None = None
 
     def __str__(self) -> str:
-        limits = [self.rate, self.running and f"{self.running} at a time", self.fair and "keys take turns"]
+        turns = f"{self.per_tenant} at a time for each tenant" if self.per_tenant else self.fair and "keys take turns"
+        limits = [self.rate, self.running and f"{self.running} at a time", turns]
         limits.append(self.backlog and f"a backlog of {self.backlog:,}")
         return ", ".join(text for text in limits if text) or "none"
 

@@ -28,6 +28,8 @@ LATE_SECONDS: Final = 60.0
 """A scheduled time counts as missed if no worker has fired it within this many seconds."""
 NAME_BYTES_MAX: Final = 100
 """The maximum length of a schedule name. The name and a timestamp must fit into a message id together."""
+OPTION_COLUMNS: Final = ("title", "keep", "tenant")
+"""The options that have a column of their own, because earlier releases cannot fire a schedule with unknown options."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,13 +116,16 @@ def checked_schedule(
                 field=option,
             )
     checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None)
+    if checked.inherits_tenant:
+        checked.tenant = None
     times.next_after(time.time())
+    options = {name: value for name, value in checked.changed_options().items() if name not in OPTION_COLUMNS}
     return {
         "name": name,
         "cron": times.expression,
         "zone": times.zone,
         "missed": missed,
         "overlap": overlap,
-        "options": canonical_json(replace(checked, title=None, keep=None).changed_options()),
-        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", "title", "keep")},
+        "options": canonical_json(options),
+        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", *OPTION_COLUMNS)},
     }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -12,9 +13,11 @@ from recovery.errors import NotFound
 from recovery.model import states
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
+from recovery.model.queue_limits import QueueLimit
 from recovery.model.validation import is_text_key
 from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
+from recovery.repositories.sql.tasks.turns import TurnSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import Tables, in_state, is_parked
@@ -34,7 +37,7 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
     parked = _parked_counts(open_tasks.connection, open_tasks.tables.tasks)
     ended = _ended_counts(open_tasks.connection, open_tasks.tables) if with_ended else {}
     paused = WorkerSql(open_tasks.unit).pauses()
-    limits = LimitSql(open_tasks.unit).all()
+    limits = _limits(open_tasks.unit)
     names = sorted({*open_tasks.by_queue, *parked, *ended, *paused, *limits})
     return [
         QueueStatus(
@@ -52,6 +55,18 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
         )
         for name, rows in ((name, open_tasks.by_queue.get(name, [])) for name in names)
     ]
+
+
+def _limits(unit: Unit) -> dict[str, QueueLimit]:
+    """Return the limits of each queue that has any, with the reason if they keep its oldest task from starting."""
+    repository = LimitSql(unit)
+    limits = repository.all()
+    with_turns = [queue for queue, limit in limits.items() if limit.per_tenant and limit.reason is None]
+    for queue, row in (repository.of_queues(with_turns) if with_turns else {}).items():
+        if row.per_tenant and TurnSql(unit, row, repository.tenant_usage(row)).is_oldest_held_back():
+            reason = f"the tenant that has waited longest is limited to {row.per_tenant} at a time"
+            limits[queue] = replace(limits[queue], reason=reason)
+    return limits
 
 
 def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:

@@ -507,3 +507,32 @@ def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics)
             assert replies["sent"] == pytest.approx(first + count, rel=0.05)
             costs.append(dict(measure.costs))
         measure.check(costs[0], statistics)
+
+
+@pytest.mark.parametrize("size", [500, pytest.param(10_000, marks=pytest.mark.release(part="soaks"))])
+def test_17_10_a_claim_costs_the_same_however_many_tasks_and_tenants_wait(database_url, clock, size):
+    waiting = {
+        "few": [("big", None)] * (size // 10),
+        "a flood": [("big", None)] * (size * 10),
+        "many tenants": [(number // 2, None) for number in range(size * 2)],
+        "delayed tenants": [*[("big", None)] * (size // 10), *((number, 3_600) for number in range(size))],
+    }
+    without_autovacuum(database_url)
+    with Queue.open(database_url, principal="me", clock=clock) as queue:
+        for name, tasks in waiting.items():
+            queue.limit(name, per_tenant=4)
+            for first in range(0, len(tasks), 10_000):
+                part = tasks[first : first + 10_000]
+                queue.send_all(Message(name, {}, tenant=tenant, delay=delay) for tenant, delay in part)
+        measure = Meter(queue.engine)
+
+        def work_on(name):
+            for _ in range(5):
+                claims = queue.claim_batch("w", 4, [name])
+                assert len(claims) == 4
+                queue.finish_batch([(claim, None) for claim in claims])
+
+        for name in waiting:
+            work_on(name)
+            measure(name, work_on, name)
+        measure.check(dict.fromkeys(waiting, measure.costs["few"]), factor=1.2)

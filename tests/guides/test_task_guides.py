@@ -108,7 +108,7 @@ def test_each_customer_is_charged_and_refunded_in_order(project):
 
 @pytest.mark.parametrize("queue", ["builds", "index"])
 def test_the_last_version_wins(project, queue):
-    send = example("send", 'if_open="replace"') if queue == "builds" else example("send", 'if_open="debounce"')
+    send = example("send", 'if_open="replace"') if queue == "builds" else example("send", 'key="notes.md"')
     send = replaced(re.sub(r'key=".*?"', "key=key", send), "7", "number")
     project.save("jobs", APP, handler(queue, "note(claim.key, *payload.values())"))
     project.work("--app jobs:app")
@@ -155,34 +155,43 @@ def test_four_followers_store_each_version_of_an_event_once_and_in_order(project
         assert list(dict(notes(tenant)).values()) == list(NUMBERS[tenant::TENANTS])
 
 
-def send_exports(project):
-    """Each tenant sends all its exports before the next one begins."""
-    limit, send = example("limits", "fair=True").splitlines()
-    exec(limit, {"queue": project.queue})
+def send_mails(project, *body):
+    """Run the recipe with this body for `send_mail`. Each tenant sends all its mails before the next begins."""
+    send_mail = "import httpx, itertools\ncalls = itertools.count()\ndef send_mail(org_id, mail_id):"
+    jobs = project.load(
+        "jobs", APP, send_mail + indent("\n" + "\n".join(body), "    "), example("limits", "def deliver")
+    )
+    project.queue.limit("mail", per_tenant=4)
     for number in NUMBERS:
-        exec(send, {"queue": project.queue, "tenant": number // PER_TENANT, "number": number})
+        jobs.deliver.send(number // PER_TENANT, number)
+    project.work("--app jobs:app")
 
 
 def test_tenants_take_turns_and_one_without_quota_holds_up_no_other(project):
-    response = "tenant = claim.key.split(':')[0]\nresponse = httpx.Response(429 if tenant == '0' else 200)"
-    body = (response, example("limits", "recovery.Later"), "note('turns', tenant)")
-    project.save("jobs", APP, "import httpx", handler("exports", *body))
-    send_exports(project)
-    project.work("--app jobs:app")
+    response = "response = httpx.Response(429 if org_id == 0 else 200)"
+    send_mails(project, response, example("limits", "recovery.Later"), "note('turns', org_id)")
     project.wait(left=PER_TENANT)
-    assert [task.payload["report"] for task in project.tasks(state="open")] == list(range(PER_TENANT))
+    assert [task.payload["mail_id"] for task in project.tasks(state="open")] == list(range(PER_TENANT))
     assert project.queue.count_tasks(state="done") == COUNT - PER_TENANT
-    assert len(set(notes("turns")[: COUNT // 5])) == TENANTS - 1
+    assert len(set(notes("turns")[: 2 * TENANTS])) == TENANTS - 1
 
 
 def test_a_429_for_everyone_uses_no_attempt(project):
-    provider = "import httpx, itertools\ncalls = itertools.count()"
     response = "response = httpx.Response(429 if next(calls) == 500 else 200)"
-    project.save("jobs", APP, provider, handler("exports", response, example("limits", "recovery.Postponed")))
-    send_exports(project)
-    project.work("--app jobs:app")
+    send_mails(project, response, example("limits", "recovery.Postponed"))
     project.finish()
     assert project.queue.count_tasks(state="done") == COUNT
+
+
+def test_a_declared_debounce_indexes_each_file_after_its_last_change(project):
+    build_index = "def build_index(path):\n    note('indexed', path)"
+    jobs = project.load("jobs", APP, build_index, example("send", "def reindex"))
+    project.in_threads(lambda number: jobs.reindex.send(f"{number % 200}.md"))
+    project.work("--app jobs:app")
+    project.finish()
+    last_tasks = {task.key: task for task in project.tasks()}
+    assert [task.state for task in last_tasks.values()] == ["done"] * 200
+    assert 200 <= len(notes("indexed")) < COUNT // 2
 
 
 def test_batches_share_rows_and_only_bad_orders_fail(project):

@@ -57,7 +57,8 @@ def fill(queue, clock, rng):
         message_id = f"{number}{''.join(rng.choices(PIECES, k=4))}"
         payload = {"recovery:function": NAMES[number % 5], "inner": {"recovery:function": NAMES[number % 3]}}
         payload["note"] = TEXTS[number % len(TEXTS)]
-        queue.receive(Envelope(message_id, sender, payload, queue=name, **options), AuthContext(sender))
+        tenant = (None, *NAMES)[number % 5]
+        queue.receive(Envelope(message_id, sender, payload, queue=name, tenant=tenant, **options), AuthContext(sender))
         if options:
             continue
         claim = queue.claim("w", [name])

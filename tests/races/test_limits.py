@@ -20,24 +20,25 @@ def queue(open_queue):
 
 
 @pytest.mark.parametrize("commit", [True, False])
-@pytest.mark.parametrize("limits", [{"running": 1}, {"rate": "1/minute"}], ids=str)
+@pytest.mark.parametrize("limits", [{"running": 1}, {"rate": "1/minute"}, {"per_tenant": 1}], ids=str)
 def test_17_2_a_claim_counts_the_one_that_it_has_waited_for(queue, other, race, limits, commit):
     queue.limit("default", **limits)
-    queue.send_all([Message("default", {})] * 3)
+    queue.send_all([Message("default", {}, tenant="a")] * 3)
     _, second = race(lambda methods: methods.claim("a"), lambda: other.claim("b"), commit=commit)
     second = second or other.claim("b")  # On a slow machine, it may have given up its wait.
     assert (second is None) == commit
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)
-def test_17_3_a_resume_or_a_claim_gets_the_last_place(queue, other, rival, clock, rounds):
+@pytest.mark.parametrize("limit", ["running", "per_tenant"])
+def test_17_3_a_resume_or_a_claim_gets_the_last_place(queue, other, rival, clock, rounds, limit):
     def resume(claim):
         with contextlib.suppress(Busy):
             return queue.resume(claim)
 
-    queue.limit("default", running=1)
+    queue.limit("default", **{limit: 1})
     for _ in range(rounds):
-        task_ids = [ack.task_id for ack in queue.send_all([Message("default", {})] * 2)]
+        task_ids = [ack.task_id for ack in queue.send_all([Message("default", {}, tenant="a")] * 2)]
         late = queue.claim("a")
         clock.advance(LEASE_SECONDS)
         queue.reconcile()

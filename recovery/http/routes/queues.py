@@ -128,8 +128,11 @@ def limit(
     rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
     running: Annotated[int | None, Field(INTEGER).described("How many tasks may run at a time.")] = None,
     fair: Annotated[bool, FLAG.described("true: share the queue fairly among keys, so that they take turns.")] = False,
+    per_tenant: Annotated[
+        int | None, Field(INTEGER).described("How many tasks of one tenant may run at a time. Tenants take turns.")
+    ] = None,
     backlog: Annotated[int | Unchanged | None, BACKLOG] = UNCHANGED,
 ) -> Response:
     """Set the limits of a queue, which apply across all workers. An empty object removes all but `backlog`."""
-    context.queue.limit(queue, rate=rate, running=running, fair=fair, backlog=backlog)
+    context.queue.limit(queue, rate=rate, running=running, fair=fair, per_tenant=per_tenant, backlog=backlog)
     return Response(status_code=204)

@@ -19,6 +19,7 @@ class NewLimits:
     rate: str | None = None
     running: int | None = None
     fair: bool = False
+    per_tenant: int | None = None
     backlog: int | Unchanged | None = UNCHANGED
 
     def __post_init__(self) -> None:
@@ -29,6 +30,9 @@ class NewLimits:
             checked_int(self.backlog, "backlog", 1, BACKLOG_MAX)
         if type(self.fair) is not bool:
             raise InvalidEnvelope("fair must be True or False.", field="fair")
+        if self.per_tenant is not None:
+            checked_int(self.per_tenant, "per_tenant", 1, RUNNING_MAX)
+            set_fields(self, fair=True)  # Earlier releases delete a queue's limits if they know none of them.
 
 
 START_LIMITS: Final = tuple(each.name for each in fields(NewLimits) if each.name != "backlog")

@@ -25,6 +25,7 @@ from recovery.model.messages import (
     generated_id,
 )
 from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
+from recovery.model.tenants import running_tenant
 from recovery.model.traces import current_traceparent
 from recovery.model.validation import checked_int, checked_text, encoded_json, plain_name, without_models
 
@@ -82,6 +83,7 @@ class StoredTask(StoredMessage, Protocol):
     hops: int
     traceparent: str | None
     carried: str | None
+    tenant: str | None
     queue: str
     state: str
     deadline: float
@@ -114,6 +116,8 @@ class NewMessage(Options):
     is_retry: bool = False
     inherits_recipient: bool = False
     """True if the reply goes to the same recipient as the parent task's reply (clause 6.4)."""
+    inherits_tenant: bool = False
+    """True if the sender named no tenant. `tenant` is then that of the parent, or else of the running task."""
     fingerprint: str = ""
     identity: dict[str, object] = field(default_factory=dict, repr=False)
     """The fields from which a child message's fingerprint was computed. Empty for other messages."""
@@ -217,6 +221,9 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
         )
     if settings.carry and envelope.carried is None and (values := current_values(settings.carry)):
         message.carried = CARRIED.check(values, "carried")
+    if envelope.tenant is None:
+        message.inherits_tenant = True
+        message.tenant = running_tenant.get()
     message.traceparent = message.traceparent or current_traceparent()
     message.fingerprint = fingerprint(message.payload, _fingerprint_fields(message))
     return message
@@ -246,7 +253,7 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
 def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
     """Return a copy of a message as a child of the task `parent`.
 
-    By default, the child inherits the parent's trace context and context variables.
+    By default, the child inherits the parent's tenant, trace context and context variables.
     """
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
@@ -256,6 +263,8 @@ def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
     child.hops = parent.hops + 1  # The message's own `hops` is ignored (clause 6.1).
     if message.inherits_recipient:
         child.reply_to = parent.reply_to
+    if message.inherits_tenant:
+        child.tenant = parent.tenant
     return child
 
 

@@ -97,6 +97,7 @@ class TaskRow(LeaseRow):
     resumes: int
     caller: int | None
     key: str | None
+    tenant: str | None
 
     def ends_if_overdue(self) -> bool:
         """Return whether the task can get no further attempt, because it has none left or its deadline has passed."""

@@ -67,7 +67,7 @@ class SmallCalls:
                 if status.queue == queue and (limit := status.limit) is not None:
                     values = start_limits_of(limit)
                     return ", ".join(f"{name}={value}" for name, value in values.items() if name != "fair")
-        return "rate or running"
+        return "rate, running or per_tenant"
 
     def _warn(self, cause: str) -> None:
         self._has_warned = True

@@ -171,14 +171,14 @@ class FailureHooks:
 
     def _context_for(self, attempt: Attempt, failure: Failure) -> Context:
         """Rebuild the context variables of a task that never ran in this process, by passing through `App.around`."""
-        handlers.current.set(attempt)
+        contexts.set_current(attempt)
         set_values(self._app.database.carry, failure.claim.carried)
         passing = contexts.pass_through(self._arounds, attempt, failure.error)
         return self._threads.wait_for(passing) if attempt.callee.is_async else run_now(passing)
 
     def _call(self, attempt: Attempt, failure: Failure) -> None:
         """Call the hooks. Synchronous hooks run in this thread, and async hooks run in the event loop."""
-        handlers.current.set(attempt)
+        contexts.set_current(attempt)
         claim = replace(failure.claim, payload=current_payload(failure.claim.payload, failure.claim.checkpoint))
         error = failure.take_error()
         # A cancellation often makes the handler fail, for example if the application also deletes the task's row.
@@ -222,7 +222,8 @@ def with_message(queue: Queue, claim: Claim) -> Claim:
     """
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:
-            names = ("payload", "sender", "deadline", "max_attempts", "key", "title", "received_at", "carried")
+            options = ("max_attempts", "key", "tenant", "title", "carried")
+            names = ("payload", "sender", "deadline", "received_at", *options)
             claim = replace(claim, **{name: getattr(task, name) for name in names})
             if task.function is not None and (position := queue.explain(task.task_id).position) is not None:
                 claim = replace(claim, payload=task.payload | position.arguments)

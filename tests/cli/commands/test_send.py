@@ -117,6 +117,7 @@ FLAGS = {
     "reply_to": ("--reply-to", "ann", "ann"),
     "key": ("--key", "k", "k"),
     "if_open": ("--if-open", "skip", "skip"),
+    "tenant": ("--tenant", "7", 7),
     "budget_usd": ("--budget-usd", "2.5", 2.5),
     "keep": ("--keep", "1h", 3600),
     "title": ("--title", "A title", "A title"),

@@ -141,7 +141,7 @@ class AbandonedSql(Sql):
         payload = {FUNCTION_KEY: function, "task_id": row.task_id}
         message = message_from(row.sender, hook.hook_queue, payload, self.settings, message_id="hook", reply_to=None)
         message_id = hook_message_id(row.task_id, function)
-        inherited = {name: getattr(row, name) for name in ("carried", "traceparent", "priority")}
+        inherited = {name: getattr(row, name) for name in ("carried", "traceparent", "priority", "tenant")}
         inherited["title"] = row.title or f"Hook for task {short_id(row.task_id)}"
         task_id = canonical.task_id(row.sender, message_id)
         message = replace(message, message_id=message_id, task_id=task_id, **inherited)

@@ -1,0 +1,117 @@
+"""The message options that a task function can declare for all of its sends (clause 4.47)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from enum import Enum
+from inspect import Parameter, Signature
+from string import Formatter
+from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.encoding.annotations import signature_of
+from recovery.model.messages import as_seconds
+from recovery.model.options import DEBOUNCE, OPTIONS, REPLACE
+
+DECLARED_OPTIONS: Final = ("tenant", "key", "if_open", "delay")
+FromArguments = str | Callable[..., Any]
+"""A template such as `"{org_id}"`, or a function of a task's arguments."""
+_VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+
+
+class DeclaredOptions:
+    """Works out a function's declared options for each message. The constructor raises Misconfigured."""
+
+    def __init__(self, function_name: str, signature: Signature, declared: Mapping[str, Any]) -> None:
+        self._signature = signature
+        self._fixed: dict[str, Any] = {}
+        self._computed: dict[str, _Template | _Function] = {}
+        for option, value in declared.items():
+            try:
+                self._declare(option, value)
+            except (InvalidEnvelope, Misconfigured) as error:
+                raise Misconfigured(f"The option {option} of {function_name} is invalid: {error}") from None
+
+    def _declare(self, option: str, value: Any) -> None:
+        if option in ("if_open", "delay"):
+            self._fixed[option] = OPTIONS[option].rule.check(value, option)
+        elif isinstance(value, str):
+            self._computed[option] = _Template(value, self._signature.parameters)
+        elif callable(value):
+            self._computed[option] = _Function(value, self._signature.parameters)
+        else:
+            raise Misconfigured('it must be a template such as "{org_id}", or a function of the arguments.')
+
+    def merged(self, chosen: Mapping[str, Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the options for a message with these valid arguments. Those that the sender has chosen win."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        computed = {name: source(bound.arguments) for name, source in self._computed.items() if name not in chosen}
+        options = self._fixed | computed | dict(chosen)
+        is_debounce = options.get("if_open") == DEBOUNCE
+        if "key" in options and options["key"] is None:
+            # Without a key, there is no open task to compare with, and no burst to wait for.
+            options["if_open"] = None if "key" in computed else chosen.get("if_open")
+            if is_debounce and "delay" not in chosen:
+                options["delay"] = None
+        elif is_debounce and "if_open" not in chosen and "delay" in chosen and not as_seconds(chosen["delay"], "delay"):
+            options["if_open"] = REPLACE
+        return options
+
+
+class _Template:
+    """A text with parameter names in braces, such as `invoice:{order_id}`. If a value is None, so is the result."""
+
+    def __init__(self, text: str, parameters: Collection[str]) -> None:
+        try:
+            fields = [part[1:] for part in Formatter().parse(text) if part[1] is not None]
+        except ValueError:
+            raise Misconfigured("its braces do not match. For a literal brace, write two.") from None
+        if any(not str(name).isidentifier() or form or conversion for name, form, conversion in fields):
+            raise Misconfigured(
+                'a template takes only plain parameter names, as in "{org_id}". For anything else, give a function, '
+                "as in lambda order: str(order.org_id)."
+            )
+        self._text = text
+        self._names = [str(name) for name, _, _ in fields]
+        _check_names(self._names, parameters)
+
+    def __call__(self, arguments: Mapping[str, Any]) -> str | None:
+        values = {name: _plain(arguments[name]) for name in self._names}
+        return None if any(value is None for value in values.values()) else self._text.format_map(values)
+
+
+class _Function:
+    """A function that is passed the arguments that it names, or all of them if it has `**keywords`."""
+
+    def __init__(self, function: Callable[..., Any], parameters: Mapping[str, Parameter]) -> None:
+        try:
+            own = signature_of(function).parameters
+        except ValueError:
+            raise Misconfigured("its function has no signature. Wrap it in a lambda.") from None
+        named = [each for each in own.values() if each.kind not in _VARIADIC]
+        _check_names([each.name for each in named if each.default is Parameter.empty], parameters)
+        takes_all = any(each.kind is Parameter.VAR_KEYWORD for each in own.values())
+        self._function = function
+        self._names = [name for name in parameters if takes_all or name in own]
+        by_position = (
+            {Parameter.POSITIONAL_ONLY} if takes_all else {Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL}
+        )
+        if any(each.kind in by_position for each in own.values()):
+            raise Misconfigured("its function must accept its arguments by name. Wrap it in a lambda.")
+
+    def __call__(self, arguments: Mapping[str, Any]) -> Any:
+        return self._function(**{name: arguments[name] for name in self._names})
+
+
+def _check_names(names: Sequence[str], parameters: Collection[str]) -> None:
+    for name in names:
+        if name not in parameters:
+            raise Misconfigured(
+                f"{name!r} is not a parameter that is sent. Those are: {', '.join(parameters) or 'none'}."
+            )
+
+
+def _plain(value: Any) -> Any:
+    """Return an enum member's value, whose text does not change if the member is renamed."""
+    return value.value if isinstance(value, Enum) else value

@@ -1,0 +1,40 @@
+"""The tenant of a message: whose work it is (clause 2.19)."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+from uuid import UUID
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.fields import TEXT_KEY, Rule
+from recovery.model.validation import KEY_BYTES_MAX, checked_text
+
+NO_TENANT: Final = ""
+"""The value with which a sender says that a message has no tenant, and must not inherit one."""
+running_tenant: Final[ContextVar[str | None]] = ContextVar("recovery.running_tenant", default=None)
+"""The tenant that the messages of the running task inherit. The worker sets it."""
+
+
+def checked_tenant(value: object, field: str) -> str:
+    """Validate a tenant, and return it as text. Raises InvalidEnvelope."""
+    is_number = type(value) is int and abs(value) < 10**KEY_BYTES_MAX
+    if is_number or isinstance(value, UUID):
+        value = str(value)
+    if not isinstance(value, str):
+        rule = f"must be a str, an int or a UUID of up to {KEY_BYTES_MAX} bytes, not {type(value).__name__}"
+        raise InvalidEnvelope(f"{field} {rule}.", field=field, limit=KEY_BYTES_MAX)
+    return checked_text(value, field)
+
+
+def _checked_option(value: object, field: str) -> str | None:
+    return None if isinstance(value, str) and value == NO_TENANT else checked_tenant(value, field)
+
+
+TENANT: Final = Rule(checked_tenant, TEXT_KEY.schema)
+"""The validation rule for a tenant in a filter."""
+TENANT_OR_NONE: Final = Rule(
+    _checked_option,
+    {"type": ["string", "integer"], "maxLength": KEY_BYTES_MAX, "pattern": r"^[^\u0000-\u001f\u007f-\u009f]*$"},
+)
+"""The validation rule for a message's `tenant` option. Its `check` returns None for `NO_TENANT`."""

@@ -1,0 +1,243 @@
+"""Choose the next tasks of a queue whose tenants take turns (clauses 17.10 and 17.11).
+
+A partial index sorts the pending tasks of each priority into groups, one for each tenant (`turn_group`). A claim goes
+round these groups in the order of their names, and begins after the tenant that had the last turn. It needs one index
+lookup for each group that it visits, however many tasks or tenants there are.
+
+Two kinds of tasks are not in their tenant's group until a claim puts them there:
+
+- A delayed task is in a group of its own until it is claimable. So a tenant that has only such tasks costs nothing.
+- A task without a tenant is missing from the index if its sender did not know of the limit. A claim adds it once it is
+  the oldest claimable task.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from functools import cache
+from itertools import zip_longest
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.limits.start_limits import LimitRow, TenantUsage
+from recovery.repositories.sql.rows import Row
+from recovery.repositories.sql.tasks.claimable import (
+    LIMIT,
+    ONE,
+    PRIORITIES,
+    SearchRow,
+    in_claim_order,
+    is_unpaused,
+    locked_columns,
+    may_run,
+    search_rows,
+    skipping_locked,
+)
+from recovery.repositories.sql.unit import Unit
+from recovery.storage.backends.sql import is_any, json_values
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import DELAYED_GROUP, TENANT_GROUP, Tables, in_state, turn_group, turn_priority
+
+REGROUPED_MAX: Final = 200
+"""The most tasks of each kind and priority that one claim puts into their tenants' groups."""
+QUEUE: Final = sa.bindparam("of_queue", type_=sa.Text)
+PRIORITY: Final = sa.bindparam("of_priority", type_=sa.Integer)
+
+
+class PriorityRow(Row):
+    """A priority that has claimable tasks."""
+
+    priority: int
+    # Whether a task in the delayed group has become claimable.
+    has_ended_delay: bool
+    # Whether the oldest task is missing from the index.
+    has_unindexed: bool
+
+
+class TenantRow(Row):
+    """A tenant, or None for the tasks without one."""
+
+    tenant: str | None
+
+
+class TurnSql(Sql):
+    """Finds the tasks whose turn it is, in one queue that has a `per_tenant` limit."""
+
+    def __init__(self, unit: Unit, limit: LimitRow, usage: TenantUsage) -> None:
+        super().__init__(unit)
+        self._limit = limit
+        self._usage = usage
+
+    def lock_next(self, count: int, *, with_isolated: bool) -> list[SearchRow]:
+        """Lock up to `count` tasks, and return them in the order of their turns. Lock the queue's limits first."""
+        rows: list[SearchRow] = []
+        for level in self._priorities():
+            parameters = self._parameters(level.priority)
+            if level.has_ended_delay:
+                self.execute(_end_delays(self.tables), **parameters)
+            if level.has_unindexed:
+                self.execute(_index_oldest(self.tables), **parameters)
+            taken = self._go_round(level.priority, count - len(rows), with_isolated=with_isolated)
+            self._usage.running.update(row.tenant for row in taken)
+            rows += taken
+            if len(rows) == count:
+                break
+        return rows
+
+    def has_turn(self) -> bool:
+        """Return whether a claim may find a task whose tenant is below its limit. This only reads."""
+        return any(
+            level.has_ended_delay or level.has_unindexed or self._next_tenants(level.priority, 1)
+            for level in self._priorities()
+        )
+
+    def is_oldest_held_back(self) -> bool:
+        """Return whether the claimable task that has waited longest belongs to a tenant that has reached its limit."""
+        oldest = self.fetch_first(TenantRow, _oldest_tenant(self.tables), of_queue=self._limit.queue)
+        return oldest is not None and not self._usage.starts(oldest.tenant)
+
+    def _priorities(self) -> list[PriorityRow]:
+        rows = self.fetch(PriorityRow, _priorities(self.tables), of_queue=self._limit.queue)
+        return sorted(rows, key=lambda row: -row.priority)
+
+    def _go_round(self, priority: int, count: int, *, with_isolated: bool) -> list[SearchRow]:
+        """Lock up to `count` tasks of one priority: the first of each tenant, then the second of each, and so on."""
+        statement = _first_tasks(self.tables, self.connection.dialect.name)
+        parameters = self._parameters(priority) | {"with_isolated": with_isolated}
+        wanted = count
+        while tenants := self._next_tenants(priority, wanted):
+            starts = {tenant: min(count, self._usage.starts(tenant)) for tenant in tenants}
+            depth = min(math.ceil(wanted / len(tenants)), max(starts.values()))
+            locked = self.fetch(SearchRow, statement, **parameters, groups=_groups(tenants), limit=depth)
+            by_tenant: dict[str | None, list[SearchRow]] = {tenant: [] for tenant in tenants}
+            for row in sorted(locked, key=lambda row: (row.available_at, row.number)):
+                by_tenant[row.tenant].append(row)
+            rounds = zip_longest(*(tasks[: starts[tenant]] for tenant, tasks in by_tenant.items()))
+            rows = [row for one_round in rounds for row in one_round if row is not None]
+            may_have_more_tenants = len(tenants) == wanted
+            may_have_more_tasks = any(len(by_tenant[tenant]) == depth < starts[tenant] for tenant in tenants)
+            if len(rows) >= count or not (may_have_more_tenants or may_have_more_tasks):
+                return rows[:count]
+            wanted *= 2  # Some tenants have fewer tasks than their share, or other transactions have locked them.
+        return []
+
+    def _next_tenants(self, priority: int, count: int) -> list[str | None]:
+        """Return the next tenants that have tasks and are below their limit, in the order of their turns."""
+        last_tenants = self._limit.last_tenants()
+        after = _group_of(last_tenants[str(priority)]) if str(priority) in last_tenants else DELAYED_GROUP
+        full = _groups(self._usage.full_tenants())
+        parameters = self._parameters(priority) | {"after": after, "groups": full, "limit": count}
+        return [row.tenant or None for row in self.fetch(TenantRow, _next_tenants(self.tables), **parameters)]
+
+    def _parameters(self, priority: int) -> dict[str, Any]:
+        return {"of_queue": self._limit.queue, "of_priority": priority}
+
+
+def _group_of(tenant: str | None) -> str:
+    return TENANT_GROUP + (tenant or "")
+
+
+def _groups(tenants: list[str | None]) -> str:
+    return json.dumps([_group_of(tenant) for tenant in tenants])
+
+
+def _listed_groups() -> sa.TableValuedAlias:
+    return json_values(sa.bindparam("groups", type_=sa.Text)).table_valued(sa.column("value", sa.Text), name="names")
+
+
+def _each_priority() -> sa.ColumnElement[int]:
+    return PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
+
+
+def _indexed(tasks: Any, priority: sa.ColumnElement[int]) -> sa.Select[Any]:
+    """Build the query for the tasks that the index of turns has for the queue and one priority."""
+    rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.seen_available_at.is_not(None))
+    return rows.where(tasks.c.queue == QUEUE, turn_priority(tasks) == priority).correlate_except(tasks)
+
+
+def _claimable_in(tasks: Any, priority: sa.ColumnElement[int], group: Any) -> sa.Select[Any]:
+    """Build the query for the claimable tasks of one group, oldest first."""
+    rows = _indexed(tasks, priority).where(turn_group(tasks) == group, tasks.c.available_at <= NOW_ONCE)
+    return rows.order_by(tasks.c.available_at, tasks.c.number)
+
+
+@cache
+def _priorities(tables: Tables) -> sa.Executable:
+    tasks: Any = tables.tasks.alias("t")
+    priority = _each_priority()
+    oldest = in_claim_order(tasks, QUEUE, priority, has_bookmark=False).limit(ONE)
+    # Scan backwards from the current time, because PostgreSQL's dead rows are at the start of the index.
+    newest = oldest.order_by(None).order_by(tasks.c.available_at.desc())
+    delayed = _claimable_in(tasks, priority, DELAYED_GROUP).limit(ONE)
+    return sa.select(
+        priority.label("priority"),
+        delayed.scalar_subquery().is_not(None).label("has_ended_delay"),
+        oldest.with_only_columns(tasks.c.seen_available_at).scalar_subquery().is_(None).label("has_unindexed"),
+    ).where(is_unpaused(tables, QUEUE), newest.scalar_subquery().is_not(None))
+
+
+@cache
+def _oldest_tenant(tables: Tables) -> sa.Executable:
+    tasks: Any = tables.tasks.alias("t")
+    priority = _each_priority()
+    oldest = in_claim_order(tasks, QUEUE, priority, has_bookmark=False).limit(ONE)
+    tenant = oldest.with_only_columns(tasks.c.tenant).scalar_subquery()
+    since = oldest.with_only_columns(tasks.c.available_at).scalar_subquery()
+    rows = sa.select(tenant.label("tenant")).select_from(priority.table).where(since.is_not(None))
+    return rows.order_by(since).limit(ONE)
+
+
+def _marked_as_seen(tasks: sa.Table, rows: sa.Select[Any]) -> sa.Update:
+    """Build the UPDATE that puts the first of these claimable tasks into their tenants' groups."""
+    numbers = skipping_locked(rows.limit(REGROUPED_MAX)).scalar_subquery()
+    return sa.update(tasks).where(is_any(tasks.c.number, numbers)).values(seen_available_at=tasks.c.available_at)
+
+
+@cache
+def _end_delays(tables: Tables) -> sa.Executable:
+    return _marked_as_seen(tables.tasks, _claimable_in(tables.tasks.alias("t"), PRIORITY, DELAYED_GROUP))
+
+
+@cache
+def _index_oldest(tables: Tables) -> sa.Executable:
+    oldest = in_claim_order(tables.tasks.alias("t"), QUEUE, PRIORITY, has_bookmark=False)
+    return _marked_as_seen(tables.tasks, oldest).where(tables.tasks.c.seen_available_at.is_(None))
+
+
+@cache
+def _next_tenants(tables: Tables) -> sa.Executable:
+    """Build the query for the `:limit` tenants that follow the group `:after`, leaving out those in `:groups`."""
+    tasks: Any = tables.tasks.alias("t")
+    group = turn_group(tasks)
+
+    def first_after(name: Any) -> sa.ScalarSelect[str]:
+        rows = _indexed(tasks, PRIORITY).with_only_columns(group).where(group > name)
+        return rows.order_by(group).limit(ONE).scalar_subquery()
+
+    def following(name: Any) -> sa.ColumnElement[str]:
+        return sa.func.coalesce(first_after(name), first_after(DELAYED_GROUP))  # After the last group comes the first.
+
+    groups = sa.select(following(sa.bindparam("after", type_=sa.Text)).label("name")).cte("ring", recursive=True)
+    # UNION stops when a group repeats. Both databases compute only as many rows as the outer query reads.
+    groups = groups.union(sa.select(following(groups.c.name)).select_from(groups))
+    is_wanted = groups.c.name.is_not(None) & groups.c.name.not_in(sa.select(_listed_groups().c.value))
+    tenant = sa.func.substr(groups.c.name, sa.literal_column(str(len(TENANT_GROUP) + 1)))
+    return sa.select(tenant.label("tenant")).where(is_wanted).limit(LIMIT)
+
+
+@cache
+def _first_tasks(tables: Tables, dialect: str) -> sa.Executable:
+    """Build the query that locks the first `:limit` tasks of each group in `:groups`."""
+    tasks: Any = tables.tasks.alias("t")
+    groups = _listed_groups()
+    of_group = _claimable_in(tasks, PRIORITY, groups.c.value).where(*may_run(tasks)).limit(LIMIT)
+    if dialect == "postgresql":
+        locked = skipping_locked(of_group.with_only_columns(*locked_columns(tasks, dialect))).lateral("first")
+        return search_rows(tables, sa.select(locked).join_from(groups, locked, sa.true()))
+    first = tables.tasks.alias("first")  # SQLite has neither LATERAL nor locks on rows.
+    rows = sa.select(*locked_columns(first, dialect)).join_from(groups, first, first.c.number.in_(of_group))
+    return search_rows(tables, rows)
