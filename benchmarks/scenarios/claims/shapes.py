@@ -5,6 +5,8 @@
 snapshot while 0.6 times as many tasks passed; the baseline has no report. `outage`: every handler raises `Later`; in
 the baseline all succeed. `network`: a proxy holds back each round trip; in the baseline it only passes them on.
 `limited`: the queue has a rate and a cap that are too high to hold a task back; the baseline has no limits.
+`tenants`: one tenant sends `--tasks` at once, and meanwhile 20 small tenants send one task at a time. 1% of the tasks
+are retried. The queue has `per_tenant`, set to the number of slots. It is compared with no limits, and with `running`.
 
 The ratio is the median of the turns' own ratios, so it need not equal the quotient of the two rates. The delay is how
 much longer a round trip took than in the baseline, measured during the turns. The other columns are those of
@@ -26,6 +28,7 @@ from ...harness.databases import DAY_SECONDS, Database, Tables
 from ...harness.measure import TURNS, Point, Sizes, cell, in_turns, medians, say
 from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
+from . import tenants
 from .competing import round_trips, started, warm_up
 
 QUEUES = (*(f"idle-{number}" for number in range(29)), "default")
@@ -90,7 +93,7 @@ def _network(database: Database, _: Sizes, baseline: Tables, stack: ExitStack) -
     return Side(baseline, url=near.url), Side(tables, url=far.url)
 
 
-SHAPES: dict[str, Callable[[Database, Sizes, Tables, ExitStack], tuple[Side, Side]]] = {
+SIDES: dict[str, Callable[[Database, Sizes, Tables, ExitStack], tuple[Side, Side]]] = {
     "queues": _queues,
     "delayed": _delayed,
     "snapshot": _snapshot,
@@ -98,6 +101,7 @@ SHAPES: dict[str, Callable[[Database, Sizes, Tables, ExitStack], tuple[Side, Sid
     "network": _network,
     "limited": _limited,
 }
+SHAPES = (*SIDES, tenants.SHAPE)
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
@@ -106,10 +110,14 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         if shape == "network" and database.is_sqlite:
             say(f"{database.name} has no network, so that shape is left out")
             continue
+        if shape == tenants.SHAPE:
+            say(f"{database.name}, {shape}: preparing")
+            yield from tenants.run(database, sizes)
+            continue
         workers = [*((LOOP, batch) for batch in sizes.batches), *((WORK, slots) for slots in sizes.slots)]
         say(f"{database.name}, {shape}: preparing")
         with ExitStack() as stack:
-            sides = SHAPES[shape](database, sizes, stack.enter_context(database.new_tables()), stack)
+            sides = SIDES[shape](database, sizes, stack.enter_context(database.new_tables()), stack)
             for kind, batch in [(WORK, OUTAGE_SLOTS)] if shape == "outage" else workers:
                 for processes in sizes.processes:
                     plan = Plan(processes, batch, sizes.threads if kind == LOOP else 1, sizes.payload_bytes)
