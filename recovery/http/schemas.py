@@ -39,6 +39,7 @@ MEANINGS: Final = {
     "started_at": "When the latest attempt began.",
     "progress": "The last reported progress. Visible only if you may read the payload.",
     "fraction": "The fraction completed, from 0 to 1.",
+    "chunks": "How many chunks the job has stored. Visible only if you may read the payload.",
     "parent": "The task that sent this one.",
     "root": "The first task of its chain.",
     "keep": "The seconds after which the task is deleted, once it is done.",

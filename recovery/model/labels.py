@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from recovery.model.chunks import ChunkPosition
+from recovery.model.chunks import ChunkPosition, unchanged_text
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
@@ -93,7 +93,8 @@ def chunks_of(task: Task, position: ChunkPosition) -> str:
     changed_first = position.arguments | task.payload | position.arguments  # A long call is cut off at its end.
     if task.state == DONE:
         return f"{position.chunks + 1:,} done; the last was {printed_call(changed_first)}"
-    return f"{position.chunks:,} done; now at {printed_call(changed_first)}"
+    text = f"{position.chunks:,} done; now at {printed_call(changed_first)}"
+    return f"{text}; {unchanged_text(position.unchanged_chunks)}" if position.unchanged_chunks else text
 
 
 def printed_argument(value: object) -> str:

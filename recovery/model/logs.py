@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Final
+from decimal import Decimal
+from numbers import Real
+from typing import Any, Final, cast
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.validation import safe_text
@@ -50,6 +52,14 @@ def checked_progress(text: object, fraction: object) -> tuple[str | None, float 
     if not isinstance(fraction, int | float) or not 0 <= fraction <= 1:
         raise InvalidEnvelope("fraction must be a number from 0 to 1, such as done / total.", field="fraction", limit=1)
     return line, float(fraction)
+
+
+def limited_fraction(fraction: object) -> object:
+    """Return the nearest fraction from 0 to 1, or None for NaN. Return anything but a number unchanged."""
+    if not isinstance(fraction, Real | Decimal):
+        return fraction
+    is_nan = fraction.is_nan() if isinstance(fraction, Decimal) else fraction != fraction
+    return None if is_nan else float(min(max(cast("Any", fraction), 0), 1))
 
 
 def _progress_text(text: object) -> str:

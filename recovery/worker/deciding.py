@@ -29,9 +29,16 @@ NOT_ADVANCING: Final = (
     "{name!r} keeps returning NextChunk with the same arguments, so it may be repeating one chunk for ever. Check that "
     "its query excludes the last row (> rather than >=). Leave out arguments that do not change."
 )
-SAME_CHUNKS_MAX: Final = 5
-JOBS_MAX: Final = 1_000
-"""For how many jobs a worker remembers the last chunk."""
+STILL_POLLING: Final = (
+    "A job of {name!r} has been at the same position for {count} chunks. That is fine if it is waiting for something. "
+    "Otherwise, check when it ends: a feed may repeat its last cursor."
+)
+CHUNK_DROPPED: Final = (
+    "{caller} called {name!r} directly, which ran one chunk and returned NextChunk, so the rest of that job has not "
+    "run. Send it as a task instead, or return its result if it continues the same job."
+)
+UNCHANGED_CHUNKS_MAX: Final = 4
+UNCHANGED_DELAYED_CHUNKS_MAX: Final = 100
 
 
 class Decider:
@@ -44,8 +51,6 @@ class Decider:
         self._settings = settings
         self._now = now
         self._unknowns = UnknownCodeDecliner()
-        self._last_chunks: dict[str, tuple[int, int]] = {}
-        """By task id: a hash of the last chunk's changes, and how often in a row they were returned."""
 
     def decide(
         self, attempt: Attempt, result: Any, raised: BaseException | None
@@ -53,8 +58,15 @@ class Decider:
         """Return the outcome to store for an attempt whose handler has ended, and the error that caused it, if any."""
         if attempt.reports.was_progress_blocked and raised is None and not _is_chunk(attempt, result):
             warn_once(PROGRESS_BLOCKED.format(name=attempt.callee.name))
-        if attempt.callee.batch is None:
-            return self._decide_single(attempt, result, raised)
+        decide = self._decide_single if attempt.callee.batch is None else self._decide_batch
+        ending, error = decide(attempt, result, raised)
+        if ending.kind is Kind.DONE and attempt.unfinished_jobs:
+            _warn_of_dropped_chunks(attempt)
+        return ending, error
+
+    def _decide_batch(
+        self, attempt: Attempt, result: Any, raised: BaseException | None
+    ) -> tuple[Ending, BaseException | None]:
         raised = error_of_call(attempt, result) if raised is None else raised
         if isinstance(attempt, MergedCall):
             ending, error = self._decide_merged(attempt, result, raised)
@@ -151,21 +163,11 @@ class Decider:
             return attempt.divide_result(result, self._of_part)
         if isinstance(result, handlers.NextChunk):
             changes = attempt.callee.changes_of(result)
-            if result.arguments and not result.delay_seconds:
-                self._warn_unless_advancing(attempt, hash(changes))
+            _warn_unless_advancing(attempt, result)
             return endings.next_chunk(attempt.claim, changes, result.delay_seconds)
         if attempt.callee.batch is not None:
             result = values_of(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)
-
-    def _warn_unless_advancing(self, attempt: Attempt, changes: int) -> None:
-        last_changes, count = self._last_chunks.pop(attempt.claim.task_id, (changes, 0))
-        count = count + 1 if changes == last_changes else 1
-        if count == SAME_CHUNKS_MAX:
-            warn_once(NOT_ADVANCING.format(name=attempt.callee.name))
-        if len(self._last_chunks) >= JOBS_MAX:
-            self._last_chunks.clear()
-        self._last_chunks[attempt.claim.task_id] = changes, count
 
     def _of_part(self, member: Attempt, part: Any) -> Ending:
         if isinstance(part, BaseException):
@@ -186,3 +188,18 @@ class Decider:
 
 def _is_chunk(attempt: Attempt, result: object) -> bool:
     return isinstance(result, handlers.NextChunk) or position_in(attempt.claim.checkpoint) is not None
+
+
+def _warn_unless_advancing(attempt: Attempt, chunk: handlers.NextChunk) -> None:
+    if (position := position_in(attempt.claim.checkpoint)) is None:
+        return
+    if not chunk.delay_seconds and position.unchanged_chunks >= UNCHANGED_CHUNKS_MAX:
+        warn_once(NOT_ADVANCING.format(name=attempt.callee.name))
+    elif position.unchanged_chunks >= UNCHANGED_DELAYED_CHUNKS_MAX:
+        warn_once(STILL_POLLING.format(name=attempt.callee.name, count=UNCHANGED_DELAYED_CHUNKS_MAX))
+
+
+def _warn_of_dropped_chunks(attempt: Attempt) -> None:
+    caller = "A handler" if attempt.callee.name is None else repr(attempt.callee.name)
+    for name in tuple(attempt.unfinished_jobs):
+        warn_once(CHUNK_DROPPED.format(caller=caller, name=name))

@@ -397,3 +397,20 @@ def test_9_13_autogenerate_finds_a_tenants_tables_through_the_map(empty_url, tmp
     application.write(f'recovery.alembic_upgrade("{VERSION}", schema=op.get_context().version_table_schema)')
     application.upgrade()
     application.check()
+
+
+@pytest.mark.parametrize(("prefix", "argument"), [("", ""), ("jobs_", '"jobs_"')])
+def test_9_1_migrate_warns_once_if_the_applications_alembic_would_drop_its_tables(
+    empty_url, tmp_path, caplog, prefix, argument
+):
+    migrate(empty_url, table_prefix="before_")
+    engine = plain_engine(empty_url)
+    application = Application(tmp_path, engine, lambda: migrate(empty_url, table_prefix="in_env_"))
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE alembic_version (version_num varchar(32))")
+    command.upgrade(application.config, "head")
+    assert "in_env_tasks" in table_names(empty_url)
+    assert "alembic_filter" not in caplog.text
+    for _ in range(2):
+        migrate(empty_url, table_prefix=prefix)
+    assert caplog.text.count(f"include_name=recovery.alembic_filter({argument})") == 1

@@ -109,3 +109,12 @@ def test_4_32_a_command_has_the_apps_limits_even_without_a_flag_for_them(run, co
     shop.write_text(shop.read_text().replace("attempts_max=50", "json_bytes_max=2_000"))
     run("migrate", "--app", "shop:app")
     assert "2000" in command.end(command.start("send", "--app", "shop:app", "--as", "me", "x" * 3_000)).err
+
+
+@pytest.mark.slow
+def test_11_27_doctor_with_an_app_names_the_command_that_checks_the_database(command):
+    (command.folder / "shop.py").write_text(f"import recovery\napp = recovery.App(url={command.url!r})\napp.task(len)")
+    ran = command.run("doctor", "--app", "shop:app")
+    assert (ran.code, "database itself was not checked" in ran.err) == (0, True)
+    assert ran.err.splitlines()[-1].split()[:2] == ["recovery", "doctor"]
+    assert "--app" not in ran.err

@@ -264,14 +264,14 @@ def test_a_backfill_converts_each_row_while_other_tasks_change_them(project):
 
 
 def test_each_row_gets_one_task(project):
-    remind = "@app.task()\ndef remind(order_id): ..."
+    remind = "def send_reminder(order_id): ..."
     long_job(project, remind, example("long-jobs", "def remind_all"), rows=1_500).remind_all.send()
     project.finish()
     assert sorted(task.payload["order_id"] for task in project.tasks(function="remind")) == list(range(1, 1_501))
 
 
 def test_an_import_stores_each_order_although_pages_overlap(project):
-    """Each tenant has five pages. For half of them, an order on the first page comes again on the last."""
+    """Each tenant has five pages. Half of them get a first order again at the end, and half the last cursor."""
     provider = """
         from types import SimpleNamespace
 
@@ -280,7 +280,8 @@ def test_an_import_stores_each_order_although_pages_overlap(project):
                 end = int(cursor) + 10
                 ids = [*range(int(cursor), end), *([] if end % 100 else [end - 50])]
                 orders = [SimpleNamespace(id=number, total=number) for number in ids]
-                return SimpleNamespace(orders=orders, next_cursor=str(end) if end % 50 else None)
+                last_cursor = cursor if end % 100 else None
+                return SimpleNamespace(orders=orders, next_cursor=str(end) if end % 50 else last_cursor)
     """
     orders = long_job(project, provider, example("long-jobs", "def import_orders"), rows=0)
     project.queue.send_all(orders.import_orders.message(str(start)) for start in NUMBERS[::PER_TENANT])

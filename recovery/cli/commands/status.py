@@ -11,20 +11,23 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
+from recovery import Concern, FunctionStats, OpenJob, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, Database, Why, duration
 from recovery.cli.output.terminal import cut, table, table_with_notes, wrapped
 from recovery.model import states
+from recovery.model.chunks import unchanged_text
 from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
 from recovery.model.failures import short_error
 from recovery.model.labels import listed_label, subject_of
+from recovery.model.logs import Log
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
 from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
 from recovery.operations.attention.wording import HOP_LIMIT_ADVICE
+from recovery.short_ids import short_id
 from recovery.storage.urls import without_secrets
 
 NAMED_MAX = 5
@@ -87,6 +90,7 @@ def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
         "replies_to_deliver": current.replies_to_deliver,
         "workload": asdict(queue.workload()),
         "backlogs": [asdict(backlog) for backlog in current.backlogs],
+        "jobs": [asdict(job) for job in current.jobs],
         "attention": [asdict(concern) for concern in current.attention],
     }
 
@@ -103,6 +107,7 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     lines += [describe_limit(status) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
+    lines += job_lines(current.jobs, current.as_of)
     workload = queue.workload()
     flows = workload.queues if any(flow.slots or flow.ended for flow in workload.queues) else ()
     lines += [*flow_lines(flows), *function_lines(workload.functions)]
@@ -141,6 +146,18 @@ def concern_lines(concern: Concern) -> Iterator[str]:
     elif concern.groups and concern.groups[0].is_estimate:
         yield "    The groups come from a sample, which can miss small ones."
     yield f"    {concern.command}"
+
+
+def job_lines(jobs: Sequence[OpenJob], now: float) -> list[str]:
+    """Return a table of the jobs that are under way."""
+    rows = [("JOB", "TASK", "AGE", "CHUNKS", "EXPIRES IN", "PROGRESS")]
+    for job in jobs:
+        notes = (one_line(Log(job.progress, job.fraction).progress_line()), unchanged_text(job.unchanged_chunks))
+        figures = (ago(now - job.received_at), str(job.chunks), ago(max(0.0, job.deadline - now)))
+        rows.append(
+            (subject_of(job.function, job.queue), short_id(job.task_id), *figures, "; ".join(filter(None, notes)))
+        )
+    return ["", *table_with_notes(rows, numbers=(2, 3, 4))] if jobs else []
 
 
 def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:

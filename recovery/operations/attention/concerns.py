@@ -20,6 +20,7 @@ from recovery.operations.attention import wording
 from recovery.operations.attention.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.attention.concern_queries import ConcernSql, Subject
 from recovery.operations.attention.obstacles import obstacle
+from recovery.operations.jobs import oldest_jobs
 from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
@@ -110,7 +111,8 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     attention = tuple(sorted(filter(None, concerns), key=_urgency))
     is_large = workload.last_number - workload.first_number >= LARGE_TASKS
     large = filter(None, (backlogs.summary(status, is_served=status in served) for status in queues))
-    return Overview(facts.now, attention, tuple(queues), tuple(workers), to_deliver, is_large, tuple(large))
+    jobs = oldest_jobs(unit) if has_pending or has_running else ()
+    return Overview(facts.now, attention, tuple(queues), tuple(workers), to_deliver, is_large, tuple(large), jobs)
 
 
 def _urgency(concern: Concern) -> tuple[int, int]:

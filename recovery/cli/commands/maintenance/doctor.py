@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from recovery import Queue, RecoveryError, handlers
-from recovery.cli.options import AsJson, Database
+from recovery.cli.options import AsJson, Database, database_options
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line, quoted_text
@@ -63,6 +63,8 @@ def doctor(
         with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
             if (app or handler) and not _tasks_are_elsewhere(queue):
                 findings = list(_rehearsal_findings(queue, app, handler, queues))
+                command = suggested("doctor", app=None, **database_options(database.url, database.table_prefix))
+                print(f"The database itself was not checked. To check it, run:\n  {command}", file=sys.stderr)
             else:
                 findings = queue.doctor()
     except RecoveryError as error:

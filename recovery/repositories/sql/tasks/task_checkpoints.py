@@ -9,7 +9,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.chunks import DO_NOT_MIX, advanced, position_in
+from recovery.model.chunks import DO_NOT_MIX, advanced, encoded_position, position_in
 from recovery.model.exchange import Update
 from recovery.model.messages import Claim
 from recovery.repositories.sql.common import Sql
@@ -45,11 +45,12 @@ class CheckpointSql(Sql):
     def store_chunk(self, row: TaskRow, update: Update) -> Requeue[TaskRow]:
         """Advance a locked task's position, and return the release that must follow. Raises InvalidEnvelope."""
         checkpoint = self.find(row.number)
-        data = advanced(checkpoint, json.loads(update.result), row.fence)
-        self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": data})
+        position = advanced(checkpoint, json.loads(update.result), row.fence)
+        self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": encoded_position(position)})
         if (before := position_in(checkpoint)) is not None:
             self.execute(_forget_chunk(self.tables.journal), task=row.number, earlier_fence=before.fence)
         values = {"attempts": 0, "resumes": NOT_RESUMABLE, "isolated_at": None, "last_error": None}
+        values["chunks"] = position.chunks
         return Requeue(row, row.now + (update.delay or 0.0), CHUNK_STORED, EntryKind.CHUNK, values)
 
     def has_stored_chunk(self, row: TaskRow, claim: Claim) -> bool:
