@@ -37,7 +37,10 @@ class ReceiptRepository(RepositoryBase):
         units = self._units
         by_index = apply is None and units.combines_statements()
         return units.write(
-            lambda unit: EffectSql(unit).accept(reply_id, payload, apply), repeatable=True, by_index=by_index
+            lambda unit: EffectSql(unit).accept(reply_id, payload, apply),
+            repeatable=True,
+            by_index=by_index,
+            at_any_level=True,
         )
 
     def seen(self, reply_id: str) -> bool:

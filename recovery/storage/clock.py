@@ -15,6 +15,7 @@ from recovery.errors import Misconfigured
 from recovery.model.messages import Duration
 from recovery.model.validation import TIME_MAX, checked_seconds
 from recovery.storage.backends.sql import server_time
+from recovery.storage.urls import is_same_place
 
 
 class ManualClock:
@@ -38,6 +39,15 @@ class ManualClock:
         with self._lock:
             self._now += step
             return self._now
+
+
+test_clocks: Final[list[tuple[sa.Engine, ManualClock]]] = []
+"""The database and the clock of each queue that `recovery.testing` has set up at the moment, innermost last."""
+
+
+def clock_of_test(engine: sa.Engine) -> ManualClock | None:
+    """Return the clock that the running test uses for this database, or None outside such a test."""
+    return next((clock for tested, clock in reversed(test_clocks) if is_same_place(engine, tested)), None)
 
 
 NOW: Final[sa.ColumnElement[float]] = sa.func.coalesce(sa.bindparam("now", type_=sa.Double()), server_time())

@@ -21,38 +21,15 @@ from recovery import (
     TaskRepository,
 )
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
+from tests.application.drivers import ENGINES, connected
 from tests.plugins.databases import only_postgresql
 
 pytestmark = only_postgresql
-ENGINES = {
-    "psycopg": {},
-    "psycopg_async": {},
-    "psycopg2": {},
-    "asyncpg": {},
-    "psycopg that prepares everything": {"connect_args": {"prepare_threshold": 0}},
-    "psycopg with client cursors": {"connect_args": {"cursor_factory": psycopg.ClientCursor}},
-}
 
 
 @pytest.fixture
 def queue(open_queue):
     return open_queue(principal="me")
-
-
-def connected(url, kind, scenario, **options):
-    """Call `scenario` with a connection that has no transaction yet."""
-    url = sa.make_url(url).set(drivername=f"postgresql+{kind.split()[0]}")
-    options |= ENGINES[kind] | {"poolclass": sa.NullPool}
-
-    async def main():
-        async with create_async_engine(url, **options).connect() as connection:
-            await connection.run_sync(scenario)
-
-    if "async" in kind:
-        asyncio.run(main())
-    else:
-        with sa.create_engine(url, **options).connect() as connection:
-            scenario(connection)
 
 
 def settings_of(connection):
@@ -170,17 +147,17 @@ def test_9_4_a_cancelled_call_is_never_committed(queue, plain_engine, message):
     assert [task.queue for task in queue.tasks()] == ["kept"]
 
 
-def test_9_4_the_isolation_level_is_checked_after_the_first_use_too(queue, plain_engine, unchanged):
+def test_9_31_the_isolation_level_is_checked_after_the_first_use_too(queue, plain_engine, unchanged):
     with plain_engine.begin() as connection:
         queue.on(connection).send("default", {})
     stricter = plain_engine.execution_options(isolation_level="SERIALIZABLE")
     with Session(stricter) as session, pytest.raises(Misconfigured, match="SERIALIZABLE"):
-        queue.on(session)
+        queue.on(session).send("default", {}, key="a")
     with unchanged(), plain_engine.begin() as connection:
         connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         before = settings_of(connection)
         with pytest.raises(Misconfigured, match="REPEATABLE READ"):
-            queue.on(connection).send("default", {})
+            queue.on(connection).send("default", {}, key="a")
         assert settings_of(connection) == before
 
 

@@ -2,14 +2,36 @@
 
 import asyncio
 import threading
+import time
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import App, AsyncQueue, Message, Misconfigured, Queue, Receiver, SchemaMismatch, migrate
-from recovery.testing import redirect, redirect_async, run_claimable, run_claimable_async, run_request, sent
+from recovery import (
+    App,
+    AsyncQueue,
+    InboxRepository,
+    ManualClock,
+    Message,
+    Misconfigured,
+    Queue,
+    Receiver,
+    SchemaMismatch,
+    Settings,
+    TaskRepository,
+    migrate,
+)
+from recovery.testing import (
+    redirect,
+    redirect_async,
+    run_claimable,
+    run_claimable_async,
+    run_request,
+    sent,
+    temporary_queue,
+)
 from tests.plugins.databases import only_postgresql
 
 CREATE = sa.text("CREATE TABLE stock (id INTEGER)")
@@ -202,3 +224,32 @@ def test_9_16_under_asyncio(backend, database_url):
         await engine.dispose()
 
     asyncio.run(main())
+
+
+def test_9_16_a_repository_uses_the_clock_of_the_test(engine):
+    app = App(principal="shop")
+    app.handler("mail")(lambda payload: "sent")
+    with redirect(app, engine, clock=ManualClock(1_000)) as queue:
+        with engine.begin() as connection:
+            InboxRepository(connection, Settings(principal="shop")).send("mail", {}, delay=60)
+            own_clock = Settings(principal="shop", clock=ManualClock(5))
+            assert (
+                queue.on(connection).task(InboxRepository(connection, own_clock).send("x", {}).task_id).received_at == 5
+            )
+        assert run_claimable(queue, app) == []
+        queue.settings.clock.advance(60)
+        assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"]
+
+
+def test_9_16_only_repositories_on_the_database_of_the_test_use_its_clock(engine):
+    def time_of_a_send(engine):
+        with engine.begin() as connection:
+            ack = InboxRepository(connection, Settings(principal="shop")).send("mail", {})
+            return TaskRepository(connection).task(ack.task_id).received_at
+
+    with temporary_queue(clock=ManualClock(1_000)) as queue:
+        assert time_of_a_send(sa.create_engine(queue.engine.url, poolclass=sa.NullPool)) == 1_000
+        assert time_of_a_send(engine) == pytest.approx(time.time(), abs=60)
+    with redirect(App(), engine, clock=ManualClock(1_000)):
+        pass
+    assert time_of_a_send(engine) == pytest.approx(time.time(), abs=60)

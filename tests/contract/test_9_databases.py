@@ -198,19 +198,14 @@ def test_9_4_an_error_undoes_that_method_only(own_queue, engine):
     assert own_queue.counts().received == 2
 
 
-def test_9_4_refused_connections(backend, own_queue, engine, database_url):
-    """Without a transaction, with AUTOCOMMIT or at another isolation level, Misconfigured is raised."""
+def test_9_4_refused_connections(own_queue, engine, database_url):
+    """Without a transaction or with AUTOCOMMIT, Misconfigured is raised."""
     with engine.connect() as connection, pytest.raises(Misconfigured):
         own_queue.on(connection).receive(envelope(), AUTH)
     plain = plain_engine(database_url, isolation_level="AUTOCOMMIT")
     with plain.connect() as connection, connection.begin(), pytest.raises(Misconfigured):
         own_queue.on(connection).receive(envelope(), AUTH)
     plain.dispose()
-    if backend == "postgresql":
-        for level in ("REPEATABLE READ", "SERIALIZABLE"):
-            connection = engine.connect().execution_options(isolation_level=level)
-            with connection, connection.begin(), pytest.raises(Misconfigured, match="READ COMMITTED"):
-                own_queue.on(connection).receive(envelope(), AUTH)
     assert own_queue.counts().received == 0
 
 

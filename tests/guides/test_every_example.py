@@ -11,6 +11,7 @@ LEFT_OUT = {
     ("choose", "# copy_tables.py"): "copies tables, and has no tasks",
     ("migrate", "def upgrade"): "is a migration",
     ("repositories", "# async_shop.py"): "takes one task through its states, and has no loop",
+    ("repositories", "# refund.py"): "stores one receipt, and has no tasks",
     ("sqlalchemy", "sslmode="): "only sets a URL",
     ("handlers", "from jobs import export"): "only sends two tasks; their function has a run",
     ("limits", "--rate 1/hour"): "shows the message about one waiting task",

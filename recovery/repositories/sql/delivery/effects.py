@@ -34,6 +34,8 @@ class EffectSql(Sql):
         if self.execute(insert.returning(receipts.c.reply_id)).first() is None:
             self._check_same(reply_id, row["content_hash"])
             return Receipt(STORED, reply_id, duplicate=True)
+        if self.unit.has_one_snapshot:
+            self._check_same(reply_id, row["content_hash"])  # It raises if the snapshot shows a receipt that is gone.
         if apply is not None:
             _refuse_awaitable(apply(self.connection, reply_id, payload))
             self._check_same(reply_id, row["content_hash"])  # The receipt is gone if `apply` has rolled back.

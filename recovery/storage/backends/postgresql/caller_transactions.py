@@ -13,7 +13,6 @@ from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured
 from recovery.storage import topics
 from recovery.storage.backends.base import Begin, Caller, sqlstate
 from recovery.storage.backends.compiled import raise_from_driver
@@ -37,17 +36,10 @@ def state_query(*settings: str) -> str:
 
 
 def checked_caller(connection: sa.Connection, state: Sequence[Any]) -> Caller:
-    """Check the row of a `state_query`, and return what it says about the connection. Raises Misconfigured."""
+    """Return what the row of a `state_query` says about the connection, and warn about an unsuitable pooler."""
     search_path, process_id, level, encoding, float_digits, *_ = state
-    check_isolation(level)
     poolers.warn_if_preparing(connection, process_id)
-    return Caller(search_path, rounds_floats=int(float_digits) <= 0, is_utf8=encoding == "UTF8")
-
-
-def check_isolation(level: str) -> None:
-    """Raise Misconfigured for any isolation level but READ COMMITTED."""
-    if level != "read committed":
-        raise Misconfigured(f"The transaction is at {level.upper()}. recovery needs READ COMMITTED.")
+    return Caller(search_path, rounds_floats=int(float_digits) <= 0, is_utf8=encoding == "UTF8", level=level)
 
 
 def combines_statements(connection: sa.Connection) -> bool:
@@ -58,8 +50,7 @@ def combines_statements(connection: sa.Connection) -> bool:
         return False
     if has_savepoint_listener(connection):  # SQLAlchemy reports only the savepoints that it has sent itself.
         return False
-    has_usual_level = driver.isolation_level is None or driver.isolation_level.name == "READ_COMMITTED"
-    return has_usual_level and not driver.autocommit and driver.pgconn.transaction_status in (IDLE, IN_TRANSACTION)
+    return not driver.autocommit and driver.pgconn.transaction_status in (IDLE, IN_TRANSACTION)
 
 
 def run_in_savepoint(connection: sa.Connection, work: Callable[[Caller], R], options: Begin) -> R:
