@@ -7,6 +7,7 @@ from enum import Enum
 from inspect import Parameter, Signature
 from string import Formatter
 from typing import Any, Final
+from uuid import UUID
 
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import signature_of
@@ -23,6 +24,7 @@ class DeclaredOptions:
     """Works out a function's declared options for each message. The constructor raises Misconfigured."""
 
     def __init__(self, function_name: str, signature: Signature, declared: Mapping[str, Any]) -> None:
+        self._function_name = function_name
         self._signature = signature
         self._fixed: dict[str, Any] = {}
         self._computed: dict[str, _Template | _Function] = {}
@@ -46,7 +48,7 @@ class DeclaredOptions:
         """Return the options for a message with these valid arguments. Those that the sender has chosen win."""
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        computed = {name: source(bound.arguments) for name, source in self._computed.items() if name not in chosen}
+        computed = {name: self._compute(name, bound.arguments) for name in self._computed if name not in chosen}
         options = self._fixed | computed | dict(chosen)
         is_debounce = options.get("if_open") == DEBOUNCE
         if "key" in options and options["key"] is None:
@@ -57,6 +59,23 @@ class DeclaredOptions:
         elif is_debounce and "if_open" not in chosen and "delay" in chosen and not as_seconds(chosen["delay"], "delay"):
             options["if_open"] = REPLACE
         return options
+
+    def _compute(self, option: str, arguments: Mapping[str, Any]) -> Any:
+        value = _plain(self._computed[option](arguments))
+        if value is None:
+            return None
+        if option == "key" and (type(value) is int or isinstance(value, UUID)):
+            value = str(value)
+        try:
+            OPTIONS[option].rule.check(value, option)
+        except InvalidEnvelope as error:
+            raise InvalidEnvelope(
+                f"{self._function_name} declares a {option} that is invalid for these arguments: {error} Build it from "
+                "an id or a hash.",
+                field=option,
+                limit=error.limit,
+            ) from None
+        return value
 
 
 class _Template:
@@ -72,6 +91,8 @@ class _Template:
                 'a template takes only plain parameter names, as in "{org_id}". For anything else, give a function, '
                 "as in lambda order: str(order.org_id)."
             )
+        if text in parameters:
+            raise Misconfigured(f'every message would get the same text. To use the argument, write "{{{text}}}".')
         self._text = text
         self._names = [str(name) for name, _, _ in fields]
         _check_names(self._names, parameters)

@@ -42,7 +42,8 @@ def position_in(checkpoint: object) -> ChunkPosition | None:
     """Return the position that a checkpoint holds, or None if it is absent or is the user's own."""
     match checkpoint.get(POSITION_KEY) if isinstance(checkpoint, dict) else None:
         case {"chunks": int(chunks), "arguments": dict(arguments), "fence": int(fence), **others}:
-            return ChunkPosition(chunks, arguments, fence, others.get("unchanged", 0))
+            unchanged = others.get("unchanged")
+            return ChunkPosition(chunks, arguments, fence, unchanged if isinstance(unchanged, int) else 0)
     return None
 
 

@@ -24,6 +24,7 @@ from recovery.handlers import Handler
 from recovery.model import states
 from recovery.model.encoding import canonical
 from recovery.model.messages import Claim, Payload, Task
+from recovery.model.tenants import TENANT_OR_NONE
 from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
@@ -172,6 +173,8 @@ def make_claim(**fields: Any) -> Claim:
     message_id = fields.get("message_id", secrets.token_hex(12))
     now = time.time()
     fields.setdefault("received_at", now)
+    if fields.get("tenant") is not None:
+        fields["tenant"] = TENANT_OR_NONE.check(fields["tenant"], "tenant")
     claim = Claim(canonical.task_id(sender, message_id), "test", 1, 1, {}, now + 60, now + 3_600, sender, message_id)
     return replace(claim, **{"max_attempts": 3, **fields})
 

@@ -184,9 +184,9 @@ def test_a_429_for_everyone_uses_no_attempt(project):
 
 
 def test_a_declared_debounce_indexes_each_file_after_its_last_change(project):
-    build_index = "def build_index(path):\n    note('indexed', path)"
+    build_index = "def build_index(file_id):\n    note('indexed', file_id)"
     jobs = project.load("jobs", APP, build_index, example("send", "def reindex"))
-    project.in_threads(lambda number: jobs.reindex.send(f"{number % 200}.md"))
+    project.in_threads(lambda number: jobs.reindex.send(number % 200))
     project.work("--app jobs:app")
     project.finish()
     last_tasks = {task.key: task for task in project.tasks()}

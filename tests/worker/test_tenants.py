@@ -11,6 +11,7 @@ import pytest
 from sqlalchemy.orm import sessionmaker
 
 from recovery import App, InvalidEnvelope, Message, Misconfigured, NextChunk, Permanent
+from recovery.storage.log import warn_once
 from recovery.testing import run_claimable, run_request, sent
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite
@@ -191,6 +192,35 @@ def test_4_47_a_declared_debounce_gives_way(shop, using, user_id, expected):
     assert not shop.send(message).duplicate
 
 
+def test_4_47_a_function_may_return_a_number_or_an_enum_member():
+    export = App().task(lambda order: None, name="export", key=lambda order: order, tenant=lambda: Plan.FREE)
+    assert options_of(export.message(7)) == {"key": "7", "tenant": "free"}
+
+
+def test_4_47_an_invalid_key_names_its_declaration():
+    index = App().task(lambda path: None, name="index", key="index:{path}")
+    with pytest.raises(InvalidEnvelope, match=r"index declares a key .* 128 bytes.* an id or a hash"):
+        index.message("x" * 200)
+
+
+def test_4_47_run_now_ends_the_wait_of_a_declared_debounce(shop):
+    app = App()
+    index = app.task(lambda user: user, name="index", key="{user}", if_open="debounce", delay=60)
+    shop.send(index.message(7))
+    shop.run_now(shop.send(index.message(7)).task_id)
+    run_claimable(shop, app)
+    assert [task.state for task in sent(shop)] == ["cancelled", "done"]
+
+
+@pytest.mark.parametrize("if_open", ["unique", "debounce"])
+@pytest.mark.parametrize(("second_tenant", "warns"), [("a", False), ("b", True)])
+def test_4_47_a_key_that_two_tenants_share_causes_a_warning(shop, caplog, if_open, second_tenant, warns):
+    warn_once.cache_clear()
+    for tenant in ("a", second_tenant):
+        shop.send("index", {}, tenant=tenant, key="README.md", if_open=if_open, delay=5)
+    assert ("include the tenant in the key" in caplog.text) == warns
+
+
 def test_4_47_a_plain_delay_stays_without_a_key():
     remind = App().task(lambda user_id: None, name="remind", key="{user_id}", if_open="skip", delay=9)
     assert options_of(remind.message(None)) == {"delay": 9}
@@ -241,6 +271,7 @@ def test_4_47_a_call_says_how_to_drop_a_declared_key(shop):
         ({"key": "{org_id"}, "braces"),
         ({"key": lambda other: other}, "'other' is not a parameter"),
         ({"key": lambda *arguments: arguments[0]}, "by name"),
+        ({"key": "org_id"}, 'write "{org_id}"'),
         ({"key": 7}, "template"),
         ({"if_open": "drop"}, "one of skip"),
         ({"delay": -1}, "delay"),

@@ -180,6 +180,23 @@ def test_17_10_tasks_from_before_the_limit_count_and_take_turns(queue):
     assert letters(claim_all(queue)) == "-ab"
 
 
+def test_17_11_tasks_that_ran_or_waited_when_the_limit_was_set_take_turns(queue, clock):
+    queue.limit("default")
+    queue.send("default", {}, key="k")
+    blocked = queue.send("default", {}, key="k")
+    send(queue, "--")
+    holder, retried, released = claim_all(queue)
+    queue.limit("default", per_tenant=2)
+    send(queue, "a" * 10)
+    assert letters(claim_all(queue)) == "aa"
+    clock.advance(1)
+    queue.finish(holder, None)
+    queue.fail(retried, "down")
+    queue.release(released)
+    clock.advance(BACKOFF_SECONDS)
+    assert {claim.task_id for claim in claim_all(queue)} == {blocked.task_id, retried.task_id, released.task_id}
+
+
 @on_sqlite
 @pytest.mark.parametrize("value", [0, -1, 10_001, True, "4"])
 def test_17_10_a_bad_limit_is_refused(queue, unchanged, value):
