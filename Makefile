@@ -3,7 +3,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test test-slow test-windows test-sqlalchemy-2.0 release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
+.PHONY: help setup demo test test-core test-slow test-windows test-sqlalchemy-2.0 release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -74,7 +74,13 @@ PARTS := soaks repeats versions tortures faults agents benchmarks web guides
 .NOTPARALLEL:
 
 test: setup ## run every clause and the races on SQLite and PostgreSQL
-	$(PYTEST) -n 4 -m "not slow and not release" --ignore tests/proof $(TESTS)
+	$(PYTEST) -n 4 -m "not slow and not release" $(TESTS)
+
+CORE := tests/repositories/callers/test_repositories.py tests/contract/tasks/test_3_claiming.py \
+  tests/repositories/races tests/migrations
+
+test-core: setup ## run the repositories, their races and the migrations, in about a minute
+	$(PYTEST) -n 4 -m "not slow and not release" $(CORE) $(TESTS)
 
 test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs
 	$(PYTEST) -n 5 -m "slow and not alone and not release" $(TESTS) $(OR_NONE)
@@ -85,11 +91,10 @@ test-windows: setup ## run the tests for Windows under Wine (WINDOWS=program; se
 
 # The latest 2.0 goes into a folder of its own, which hides the locked release.
 OLDER := $(CURDIR)/$(VENV)/sqlalchemy-2.0
-CALLERS := async_repositories call_messages drivers engines hosts joining repositories transaction_managers
 
 test-sqlalchemy-2.0: setup ## run the tests of callers' connections with SQLAlchemy 2.0
 	$(BIN)/python -m pip install --quiet --upgrade --no-deps --target '$(OLDER)' 'sqlalchemy==2.0.*'
-	PYTHONPATH='$(OLDER)' $(PYTEST) -n 2 $(CALLERS:%=tests/application/test_%.py) $(TESTS)
+	PYTHONPATH='$(OLDER)' $(PYTEST) -n 2 tests/repositories/callers $(TESTS)
 
 release-check: $(PARTS:%=release-check-%) $(if $(WINDOWS),test-windows) ## run all other tests (one part: release-check-PART; SEED=)
 

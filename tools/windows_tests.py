@@ -23,13 +23,23 @@ PACKAGES = (
 )
 OLDER = {"pydantic": "2.7.1", "fastapi": "0.115.6", "starlette": "0.41.3"}
 """Later releases of pydantic need a DLL that Wine 8 lacks. The other two follow from that."""
-ALL = ("tests/windows", "tests/contract", "tests/races", "tests/moves", "tests/upgrade", "tests/worker")
+ALL = (
+    "tests/windows",
+    "tests/contract",
+    "tests/repositories/races",
+    "tests/storage/moves",
+    "tests/migrations",
+    "--ignore=tests/migrations/autogenerate",
+    "tests/compat",
+    "tests/worker",
+    "tests/app/functions",
+)
 QUICK = (
     "tests/windows/test_files.py",
     "tests/windows/test_commands.py::test_9_28_several_processes_drain_a_queue",
     "tests/windows/test_commands.py::test_9_29_what_needs_posix_names_wsl",
     "tests/contract/test_9_databases.py",
-    "tests/contract/test_waking.py",
+    "tests/contract/test_9_waking.py",
 )
 
 

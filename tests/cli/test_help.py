@@ -27,7 +27,7 @@ def test_the_help_has_groups_and_fits_80_columns(command):
 @pytest.mark.slow
 @on_sqlite
 def test_help_and_errors_read_the_same_with_an_old_typer(command):
-    """tests/proof/test_versions.py runs this with such releases."""
+    """tests/package/test_versions.py runs this with such releases."""
     assert "  [default: default]" in command.run("send", "--help").out
     assert "Invalid value for '--slots': " in command.run("work", "--slots", "x").err
     assert "Missing option '--as'." in command.run("schedule", "add", "tidy", "--cron", "@daily").err

@@ -1,6 +1,6 @@
 """Section 10 of the contract: one class for each kind of error, and the limits of the settings.
 
-Errors that need a broken server, network or disk are in tests/faults.
+Errors that need a broken server, network or disk are in tests/backends.
 """
 
 from __future__ import annotations

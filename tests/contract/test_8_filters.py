@@ -13,8 +13,8 @@ import sqlalchemy as sa
 from recovery import App, ManualClock, Queue
 from recovery.model.labels import call_of
 from recovery.testing import run_claimable
+from tests.migrations.samples import run_script
 from tests.plugins.databases import only_postgresql
-from tests.upgrade.samples import run_script
 
 NOW = 2_000_000.0
 ID = UUID("a8098c1a-f86e-11da-bd1a-00112444be1e")

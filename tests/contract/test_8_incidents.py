@@ -32,6 +32,7 @@ from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.service import ApiInThread
 
+pytestmark = pytest.mark.long_module
 MISSING = "KeyError: 'vat-{}' (at billing.py:12)"
 REFUSED = 'ConnectionError: "tax" <b>refused</b> (at billing.py:12)'
 

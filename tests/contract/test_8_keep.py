@@ -13,6 +13,7 @@ from recovery.repositories.sql.retention import purging
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread
 
+pytestmark = pytest.mark.long_module
 DAY = 86_400
 SHORT = {"keep": "1m", "reply_to": None}
 

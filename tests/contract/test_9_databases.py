@@ -1,6 +1,6 @@
 """Section 9 of the contract: creating, opening and sharing a database, and the caller's own transactions.
 
-Crashes and lost connections are in tests/faults, upgrades in tests/upgrade, PgBouncer in tests/proof.
+Crashes are in tests/storage, lost connections and PgBouncer in tests/backends, and upgrades in tests/migrations.
 """
 
 from __future__ import annotations

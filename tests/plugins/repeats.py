@@ -5,9 +5,8 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
-UPPER_LAYERS = ("agents", "cli", "http", "remote", "worker")
+UPPER_LAYERS = ("agents", "app/functions", "cli", "http", "remote", "worker")
 """These depend least on the database, except where a function runs in a session."""
-SESSIONS = ("test_batches.py", "test_noted_sends.py", "test_session_sends.py", "test_sessions.py")
 
 
 def pytest_itemcollected(item):
@@ -16,7 +15,9 @@ def pytest_itemcollected(item):
 
 
 def is_in_upper_layer(item):
-    return any(item.path.is_relative_to(TESTS / path) for path in UPPER_LAYERS) and item.path.name not in SESSIONS
+    if item.path.is_relative_to(TESTS / "worker/sessions") or item.get_closest_marker("both_databases"):
+        return False
+    return any(item.path.is_relative_to(TESTS / path) for path in UPPER_LAYERS)
 
 
 def repeats_sqlite_test(item):

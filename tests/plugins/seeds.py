@@ -11,7 +11,7 @@ import pytest
 VARIABLE = "RECOVERY_TEST_SEED"
 SEED = int(os.environ.setdefault(VARIABLE, str(secrets.randbelow(10**9))))  # The workers of xdist inherit it.
 SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
-"""Sets how many seeds `tests/faults/test_growth.py` tries."""
+"""Sets how many seeds `tests/repositories/costs/test_growth.py` tries."""
 in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 
 

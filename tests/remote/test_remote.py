@@ -22,7 +22,7 @@ from recovery import (
 )
 from recovery.handlers import Finish
 from recovery.worker import Worker
-from tests.faults.proxy import Proxy
+from tests.backends.postgresql.proxy import Proxy
 from tests.plugins.agents import call, talk
 from tests.plugins.commands import HANDLERS, Command, on_sqlite, wait_for
 from tests.plugins.service import Api

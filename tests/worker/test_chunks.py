@@ -17,8 +17,8 @@ from recovery.testing import Place, check, run_claimable, run_request, sent
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import ApiInThread, Visitor
-from tests.worker.shop import Point, plain
-from tests.worker.shop import shop as shop
+from tests.worker.sessions.shop import Point, plain
+from tests.worker.sessions.shop import shop as shop
 
 real_clock = pytest.mark.parametrize("clock", [None])
 

@@ -14,7 +14,8 @@ import pytest
 
 from recovery import Permanent
 from recovery.testing import run_claimable
-from tests.contract.workflows.test_11_unknown_outcomes import call_of, shop, unknown  # noqa: F401 - a fixture
+from tests.contract.workflows.unknown_calls import call_of, unknown
+from tests.contract.workflows.unknown_calls import shop as shop
 from tests.plugins.databases import only_sqlite
 
 NOT_SENT = ["refused", "unknown name", "connect timeout", "handshake timeout"]
@@ -102,7 +103,7 @@ def is_unknown_after(queue, function):
 @pytest.mark.parametrize(
     "client", ["urllib", "urllib3", "requests", "httpx", "httpx2", "async httpx2", "async aiohttp"]
 )
-def test_11_36_only_a_request_that_may_have_been_sent_is_unknown(shop, client):  # noqa: F811
+def test_11_36_only_a_request_that_may_have_been_sent_is_unknown(shop, client):
     name = pytest.importorskip(client.removeprefix("async ")).__name__
 
     def pay(fault):
@@ -132,7 +133,7 @@ class ProviderTimeout(Exception):
         (ConnectionRefusedError, "beside", ValueError, False),
     ],
 )
-def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_unknown):  # noqa: F811
+def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_unknown):
     def pay():
         if link == "beside":
             raise ExceptionGroup("both", [first(), second()])
@@ -150,7 +151,7 @@ def test_11_36_wrapped_and_earlier_errors_count(shop, first, link, second, is_un
 @pytest.mark.skipif(sys.platform != "linux", reason="Other systems treat a full backlog differently.")
 @only_sqlite
 @pytest.mark.parametrize("fault", ["refused", "connect timeout"])
-def test_11_36_a_failure_to_connect_in_an_sdk_is_unknown(shop, monkeypatch, fault):  # noqa: F811
+def test_11_36_a_failure_to_connect_in_an_sdk_is_unknown(shop, monkeypatch, fault):
     openai = pytest.importorskip("openai")
     monkeypatch.setenv("no_proxy", "*")
     seconds = 30 if fault == "refused" else 0.1
@@ -161,7 +162,7 @@ def test_11_36_a_failure_to_connect_in_an_sdk_is_unknown(shop, monkeypatch, faul
 @only_sqlite
 @pytest.mark.parametrize("link", ["from error", "from None", ""])
 @pytest.mark.parametrize("package", ["payments", __name__.partition(".")[0]], ids=["library", "installed application"])
-def test_11_36_any_class_of_another_library_makes_it_unknown(shop, monkeypatch, link, package):  # noqa: F811
+def test_11_36_any_class_of_another_library_makes_it_unknown(shop, monkeypatch, link, package):
     module = types.ModuleType(f"{package}.client")
     module.__file__ = f"/site-packages/{package}/client.py"
     monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -170,7 +171,7 @@ def test_11_36_any_class_of_another_library_makes_it_unknown(shop, monkeypatch, 
 
 
 @only_sqlite
-def test_11_36_a_tracing_library_does_not_make_a_connect_timeout_unknown(shop):  # noqa: F811
+def test_11_36_a_tracing_library_does_not_make_a_connect_timeout_unknown(shop):
     tracer = {"__name__": "tracer", "httpx": pytest.importorskip("httpx2")}
     exec(compile("def send(): raise httpx.ConnectTimeout('')", "/site-packages/tracer.py", "exec"), tracer)
     assert not is_unknown_after(shop, tracer["send"])

@@ -12,8 +12,8 @@ from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import wait_for
-from tests.worker.test_defaults import running
-from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
+from tests.plugins.earlier_warnings import _no_earlier_warnings as _no_earlier_warnings
+from tests.worker.running import running
 
 
 @pytest.fixture

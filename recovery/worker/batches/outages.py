@@ -1,6 +1,6 @@
 """Tells a provider that is down or busy from a few bad items, so that a worker stops splitting calls (clause 4.46).
 
-Simpler rules fail or starve good tasks. `tests/worker/test_outage_rules.py` says what each rule prevents.
+Simpler rules fail or starve good tasks. `tests/worker/batches/test_outage_rules.py` says what each rule prevents.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from tests.plugins.commands import SHORT_LEASE_SECONDS, line, on_sqlite, wait_fo
 from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
 
+pytestmark = pytest.mark.long_module
 SECRET = "c4n4ry"
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from recovery import Busy, CommitUnknown, Fenced, InvalidEnvelope, Queue, TaskRepository
-from tests.faults.places import at_commit, lose_answer
 from tests.plugins.queues import AUTH, LEASE_SECONDS, SETTINGS, envelope
+from tests.storage.commit_faults import at_commit, lose_answer
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
 

@@ -15,8 +15,8 @@ from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import line
 from tests.plugins.databases import only_sqlite
+from tests.plugins.earlier_warnings import _no_earlier_warnings as _no_earlier_warnings
 from tests.plugins.steps import app_of
-from tests.worker.test_session_sends import _no_earlier_warnings  # noqa: F401
 
 
 class Credit(orm.declarative_base()):

@@ -1,0 +1,198 @@
+"""Each private or undocumented part of SQLAlchemy and psycopg that is used still works as we expect.
+
+`CONTRIBUTING.md` lists them. Most have a fallback, so that other tests would not notice a change.
+"""
+
+import ast
+import asyncio
+import inspect
+import logging
+import re
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
+
+from recovery import Queue, StatementFailed, open_engine
+from recovery.storage.backends import compiled
+from recovery.storage.callers import sqlalchemy_internals as internals
+from tests.migrations.samples import run_script
+from tests.plugins.commands import ROOT
+from tests.plugins.databases import only_sqlite
+
+SECTION = (ROOT / "CONTRIBUTING.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
+OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_recovery_tables"}
+
+
+def private_names(file):
+    """Yield the private names that a file uses of objects other than `self`, also as strings."""
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.Attribute) and ast.unparse(node.value) not in ("self", "cls", "super()", "_thread"):
+            yield from re.findall("^_[a-z].*", node.attr)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield from re.findall(r"^_[a-z]\w*$", node.value)
+
+
+@pytest.mark.slow
+def test_every_private_name_is_listed():
+    names = {name for file in (ROOT / "recovery/storage").rglob("*.py") for name in private_names(file)} - OWN
+    code = "".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))
+    names |= {*re.findall(r"\b_sa_\w+", code), *re.findall(r"(?:sa\.util\.|sqlalchemy\.util import )(\w+)", code)}
+    assert names
+    assert {name for name in names if not re.search(rf"[`.]{name}[`.]", SECTION)} == set()
+
+
+def test_every_listed_part_names_a_test_of_this_file():
+    listed = {row.split("|")[-2].strip(" `") for row in SECTION.splitlines() if row.startswith("| `")}
+    assert listed
+    assert listed <= set(globals())
+
+
+@only_sqlite
+def test_expire_pool(plain_engine):
+    pool = plain_engine.pool
+    with plain_engine.connect() as first, plain_engine.connect() as second:
+        old = [connection.connection.dbapi_connection for connection in (first, second)]
+        internals.expire_pool(first)
+        assert first.exec_driver_sql("SELECT 1").scalar() == 1
+    with plain_engine.connect() as connection:
+        assert plain_engine.pool is pool
+        assert connection.connection.dbapi_connection not in old
+
+
+def test_pool_overflow():
+    assert sa.create_engine("sqlite://", poolclass=sa.QueuePool, max_overflow=3).pool._max_overflow == 3
+
+
+def test_engine_options():
+    engine = sa.create_engine("sqlite://", connect_args={"timeout": 7}, isolation_level="AUTOCOMMIT")
+    assert (internals.connect_arguments(engine)["timeout"], internals.isolation_level(engine)) == (7, "AUTOCOMMIT")
+    sa.event.listen(engine, "do_connect", listener := lambda *_: None)
+    assert internals.connect_listeners(engine.dialect) == [listener]
+    assert not internals.has_connected(engine)
+    with engine.connect() as connection:
+        assert internals.has_connected(engine)
+        assert internals.is_from_pool_of(connection.connection, engine)
+        assert not internals.is_from_pool_of(connection.connection, sa.create_engine("sqlite://"))
+    engine.dispose()
+
+
+def test_debug_log(database_url, caplog):
+    """An ordinary engine logs the row, so the log is really on."""
+    with caplog.at_level(logging.DEBUG, "sqlalchemy.engine"), Queue.open(database_url, principal="me") as queue:
+        queue.send("default", {"card": "4242-secret"})
+        assert queue.claim("w").payload == queue.tasks()[0].payload
+        assert "inbox" in caplog.text
+        assert "4242-secret" not in caplog.text
+        ordinary = sa.create_engine(queue.engine.url)
+        with ordinary.connect() as connection:
+            connection.exec_driver_sql("SELECT payload FROM inbox").all()
+        ordinary.dispose()
+    assert "4242-secret" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "event", ["before_execute", "after_execute", "before_cursor_execute", "after_cursor_execute", "do_execute", "log"]
+)
+def test_observers(database_url, caplog, event):
+    engine = open_engine(database_url)
+    assert internals.is_unobserved(engine)
+    if event == "log":
+        caplog.set_level(logging.INFO, "sqlalchemy.engine")
+    else:
+        sa.event.listen(engine, event, lambda *_: None)
+    assert not internals.is_unobserved(engine)
+
+
+def test_listeners():
+    engine = sa.create_engine("sqlite://")
+    with engine.connect() as connection, Session(connection) as session:
+        assert not (internals.has_begin_listener(connection) or session.dispatch.do_orm_execute)
+        sa.event.listen(connection, "begin", lambda _: None)
+        sa.event.listen(session, "do_orm_execute", lambda _: sa.engine.result.null_result())
+        assert internals.has_begin_listener(connection)
+        assert session.dispatch.do_orm_execute
+        assert session.execute(sa.text("not SQL")).all() == []
+    engine.dispose()
+
+
+def test_errors_of_the_driver(database_url):
+    """The second send is compiled, and the driver's error comes back wrapped as SQLAlchemy would wrap it."""
+    run_script(database_url, "CREATE UNIQUE INDEX one_for_each_sender ON inbox (sender);")
+    with Queue.open(database_url, principal="me") as own:
+        own.send("default", {})
+        with pytest.raises(StatementFailed) as failure:
+            own.send("default", {})
+    cause = failure.value.__cause__
+    assert (type(cause), cause.params) == (sa.exc.IntegrityError, None)
+
+
+def test_compiled_statements():
+    table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Integer), sa.Column("b", sa.Integer, default=lambda: 1))
+    dialect = sa.create_engine("sqlite://").dialect
+    plain = sa.select(table.c.a).where(table.c.b == sa.bindparam("x"), table.c.a > 5)
+    assert compiled._compile(plain, dialect, ["x"]).values({"x": 7}) == [7, 5]
+    others = (plain.where(table.c.a.in_([1])), plain.where(table.c.a == sa.literal(1, literal_execute=True)))
+    assert [compiled._compile(statement, dialect, ["x"]) for statement in others] == [None, None]
+    assert compiled._compile(sa.insert(table), dialect, ["a"]) is None
+
+
+def test_engine_without_driver():
+    def refuse():
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        internals.engine_without_driver(sa.make_url("postgresql+pg8000://"), refuse).connect()
+
+
+@only_sqlite
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+def test_end_of_a_transaction(engine, open_queue, end):
+    """However it ends, SQLAlchemy calls a method of the dialect that we have wrapped to release the write lock."""
+    with engine.connect() as connection:
+        connection.exec_driver_sql("CREATE TABLE orders (id)")
+        getattr(connection, end)()
+        assert open_queue(busy_seconds=0.1).claim("w") is None
+
+
+def test_state_of_objects():
+    class Base(DeclarativeBase):
+        pass
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id: Mapped[int] = mapped_column(primary_key=True)
+
+    order = Order()
+    assert order._sa_instance_state is sa.inspect(order)
+    assert Order._sa_class_manager.mapper is sa.inspect(Order)
+
+
+@pytest.mark.parametrize("scopefunc", [None, lambda: "request"])
+def test_new_sessions(scopefunc):
+    scoped = scoped_session(Session, scopefunc)
+    reported = []
+    for _ in range(2):
+        internals.listen_to_new_sessions(scoped.registry, lambda *arguments: reported.append(arguments))
+    session = scoped()
+    assert reported == [(scoped.registry, session)]
+
+
+def test_await_only():
+    assert asyncio.run(sa.util.greenlet_spawn(lambda: sa.util.await_only(asyncio.sleep(0, 7)))) == 7
+
+
+def test_waiting_in_c():
+    assert not inspect.isfunction(psycopg.waiting.wait_c)
+    assert psycopg.waiting.wait is psycopg.waiting.wait_c
+
+
+def test_for_update():
+    engine = sa.create_engine("sqlite://")
+    query = sa.select(sa.literal(1))
+    with engine.connect() as connection:
+        assert internals.has_for_update(connection.execute(query.with_for_update()).context)
+        assert not internals.has_for_update(connection.execute(query).context)
+        assert not internals.has_for_update(connection.execute(sa.text("SELECT 1")).context)
+    engine.dispose()

@@ -1,0 +1,376 @@
+"""The examples of docs/tasks/ give the true answer at real size. `conftest.py` says how they are run."""
+
+import json
+import re
+from collections import Counter
+from pathlib import Path
+from textwrap import indent
+
+import pytest
+
+from recovery import Message, Queue
+from tests.docs.guides.examples import APP, BAD, COUNT, NUMBERS, PER_TENANT, SESSION, TENANTS, example, replaced
+from tests.docs.guides.probes import notes
+from tests.plugins.commands import wait_for
+
+pytestmark = pytest.mark.release(part="guides")
+FEW = NUMBERS[:100]
+"""For programs as handlers. Each task starts processes, so a thousand would take minutes."""
+
+
+def handler(queue, *lines):
+    """Return a handler whose body is these fragments."""
+    return f"@app.handler({queue!r})\ndef handle(payload, claim):\n" + indent("\n".join(lines), "    ")
+
+
+def test_each_result_reaches_its_client_and_each_reply_is_booked_once(project):
+    jobs = project.load("jobs", example("handlers", "# jobs.py"))
+    status = project.load("status", example("send", "# status.py"))
+    project.work("--app jobs:app")
+    acks = project.in_threads(lambda number: jobs.export.using(key=str(number % TENANTS)).send(number, "pdf"))
+    project.finish()
+    answers = [status.task_status(project.queue, ack.task_id) for ack in acks]
+    assert [(body["result"], code) for body, code in answers] == [(f"{number}.pdf", 200) for number in NUMBERS]
+
+    project.save("books", "print = lambda reply: note('replies', reply)", example("send", "def book"))
+    assert project.start("recovery deliver --to sqlite:///receiver.db --apply books:book --drain").wait() == 0
+    assert sorted(json.loads(reply)["result"] for reply in notes("replies")) == sorted(project.results(acks))
+
+
+def test_a_handler_of_a_queue_gets_each_payload(project):
+    project.save("jobs", APP, example("handlers", "def send_mail"))
+    project.work("--app jobs:app")
+    acks = project.queue.send_all(Message("mail", {"address": number}) for number in NUMBERS)
+    project.finish()
+    failures = notes("failures")
+    attempts = [2 if ack.task_id in failures else 1 for ack in acks]
+    assert project.results(acks) == [f"sent to {number} at attempt {attempts[number]}" for number in NUMBERS]
+
+
+def test_each_file_has_its_own_content(project):
+    """Each book has two formats, and two readers ask for each."""
+    download = "from pathlib import Path\ndownload = lambda url: url.encode() * 10_000"
+    body = ("url = payload['name']", "book = Path(url)", example("handlers", "partial.replace"))
+    project.save("jobs", APP, download, handler("books", *body))
+    names = [f"{number // 4}.{'pdf' if number % 2 else 'epub'}" for number in NUMBERS]
+    project.queue.send_all(Message("books", {"name": name}) for name in names)
+    project.work("--app jobs:app")
+    project.wait()
+    assert {name for name in names if Path(name).read_text() != name * 10_000} == set()
+    project.finish()
+
+
+def test_no_report_says_processing_for_ever(project):
+    """Some reports cannot be built. Others are cancelled, and half of those are started again."""
+    reports = project.load("reports", example("handlers", "# reports.py"))
+    check = f"CHECK (status != 'ready' OR id NOT IN {BAD})"
+    project.sql(f"CREATE TABLE reports (id integer PRIMARY KEY, run integer, status text {check})")
+    project.sql("INSERT INTO reports VALUES (:id, 1, 'processing')", [{"id": number} for number in NUMBERS])
+    assert project.start("recovery work --app reports:app --drain").wait() == 0  # This deploys the hook.
+    acks = project.queue.send_all(reports.build.message(number, 1) for number in NUMBERS)
+    for number in NUMBERS[::50]:
+        project.queue.cancel(acks[number].task_id)
+    for number in NUMBERS[::100]:
+        project.sql(f"UPDATE reports SET run = 2 WHERE id = {number}")
+        reports.build.send(number, 2)
+    project.work("--app reports:app --drain")
+    project.wait()
+    wait_for(lambda: project.queue.count_tasks(queue="default.abandoned") == len(BAD) + len(NUMBERS[::50]))
+    project.finish(failed=len(BAD))
+    rows = project.sql("SELECT id, status FROM reports WHERE status != 'ready'")
+    assert dict(rows) == dict.fromkeys([*BAD, *NUMBERS[50::100]], "failed")
+
+
+def test_each_task_has_the_id_of_its_own_request(project):
+    function = "@app.task()\ndef read_id():\n    return request_id.get()"
+    jobs = project.load("jobs", SESSION, "import contextvars", example("handlers", "carry="), function)
+
+    def request(number):
+        jobs.request_id.set(f"request-{number}")
+        return jobs.read_id.send()
+
+    project.work("--app jobs:app")
+    acks = project.in_threads(request)
+    project.finish()
+    assert project.results(acks) == [f"request-{number}" for number in NUMBERS]
+
+
+def test_each_customer_is_charged_and_refunded_in_order(project):
+    project.save("jobs", APP, handler("billing", "note(claim.key, [claim.task_id, payload['do']])"))
+    sends = replaced(example("send", '"do": "charge"'), '"customer-7"', "key")
+    project.work("--app jobs:app")
+    for number in range(COUNT // 2):
+        exec(sends, {"queue": project.queue, "key": str(number % TENANTS)})
+    project.finish()
+    for tenant in range(TENANTS):
+        assert list(dict(notes(tenant)).values()) == ["charge", "refund"] * (PER_TENANT // 2)
+
+
+@pytest.mark.parametrize("queue", ["builds", "index"])
+def test_the_last_version_wins(project, queue):
+    send = example("send", 'if_open="replace"') if queue == "builds" else example("send", 'key="notes.md"')
+    send = replaced(re.sub(r'key=".*?"', "key=key", send), "7", "number")
+    project.save("jobs", APP, handler(queue, "note(claim.key, *payload.values())"))
+    project.work("--app jobs:app")
+    for number in NUMBERS:
+        exec(send, {"queue": project.queue, "key": str(number % TENANTS), "number": number})
+    project.finish()
+    assert [notes(tenant)[-1] for tenant in range(TENANTS)] == list(NUMBERS[-TENANTS:])
+
+
+def test_each_customer_gets_one_reminder_each_morning(project):
+    customers = f"map(str, range({COUNT // 2}))"
+    project.save("reminders", replaced(example("send", "# reminders.py"), '("ada", "bob")', customers))
+    project.work("--app reminders:app")
+    wait_for(project.queue.schedules)
+    for _ in range(2):
+        project.queue.run_schedule("cron:reminders:find_overdue")
+        project.finish()
+    mornings = project.queue.count_tasks(function="find_overdue")  # There are three if the test runs at 07:30.
+    reminders = Counter(task.payload["customer"] for task in project.tasks(function="remind"))
+    assert list(reminders.values()) == [mornings] * (COUNT // 2)
+
+
+def test_four_followers_store_each_version_of_an_event_once_and_in_order(project):
+    feed = project.load("feed", SESSION, example("send", "# feed.py"))
+    engine = feed.Session.kw["bind"]
+    project.stack.callback(engine.dispose)
+    feed.cursors.create(engine)
+    project.sql("INSERT INTO cursors VALUES ('shop', '0')")
+    events = [{"id": number % TENANTS, "version": number} for number in NUMBERS]
+
+    def fetch(position):
+        start = int(position)
+        return events[max(start - 2, 0) : start + 30], str(min(start + 30, COUNT))  # The pages overlap.
+
+    def follow(_):
+        while feed.follow(engine, project.queue, "shop", fetch):
+            pass
+
+    project.save("jobs", APP, handler("events", "note(payload['id'], [claim.task_id, payload['version']])"))
+    project.work("--app jobs:app")
+    project.in_threads(follow, range(4))
+    project.finish()
+    for tenant in range(TENANTS):
+        assert list(dict(notes(tenant)).values()) == list(NUMBERS[tenant::TENANTS])
+
+
+def send_mails(project, *body):
+    """Run the recipe with this body for `send_mail`. Each tenant sends all its mails before the next begins."""
+    send_mail = "import httpx, itertools\ncalls = itertools.count()\ndef send_mail(org_id, mail_id):"
+    jobs = project.load(
+        "jobs", APP, send_mail + indent("\n" + "\n".join(body), "    "), example("limits", "def deliver")
+    )
+    project.queue.limit("mail", per_tenant=4)
+    for number in NUMBERS:
+        jobs.deliver.send(number // PER_TENANT, number)
+    project.work("--app jobs:app")
+
+
+def test_tenants_take_turns_and_one_without_quota_holds_up_no_other(project):
+    response = "response = httpx.Response(429 if org_id == 0 else 200)"
+    send_mails(project, response, example("limits", "recovery.Later"), "note('turns', org_id)")
+    project.wait(left=PER_TENANT)
+    assert [task.payload["mail_id"] for task in project.tasks(state="open")] == list(range(PER_TENANT))
+    assert project.queue.count_tasks(state="done") == COUNT - PER_TENANT
+    assert len(set(notes("turns")[: 2 * TENANTS])) == TENANTS - 1
+
+
+def test_a_429_for_everyone_uses_no_attempt(project):
+    response = "response = httpx.Response(429 if next(calls) == 500 else 200)"
+    send_mails(project, response, example("limits", "recovery.Postponed"))
+    project.finish()
+    assert project.queue.count_tasks(state="done") == COUNT
+
+
+def test_a_declared_debounce_indexes_each_file_after_its_last_change(project):
+    build_index = "def build_index(file_id):\n    note('indexed', file_id)"
+    jobs = project.load("jobs", APP, build_index, example("send", "def reindex"))
+    project.in_threads(lambda number: jobs.reindex.send(number % 200))
+    project.work("--app jobs:app")
+    project.finish()
+    last_tasks = {task.key: task for task in project.tasks()}
+    assert [task.state for task in last_tasks.values()] == ["done"] * 200
+    assert 200 <= len(notes("indexed")) < COUNT // 2
+
+
+def test_batches_share_rows_and_only_bad_orders_fail(project):
+    orders = project.load("orders", example("batches", "# orders.py"))
+    project.sql(f"CREATE TABLE orders (id integer, state text CHECK (state = 'new' OR id NOT IN {BAD}))")
+    project.sql("INSERT INTO orders VALUES (:id, 'new')", [{"id": number} for number in NUMBERS])
+    lists = [[number, COUNT - 1 - number % TENANTS] for number in NUMBERS]
+    acks = project.queue.send_all(map(orders.confirm.message, lists))
+    project.work("--app orders:app --drain")
+    project.finish(failed=len(BAD))
+    expected = [None if ids[0] in BAD else [f"Order {number} is confirmed." for number in ids] for ids in lists]
+    assert project.results(acks) == expected
+    assert project.sql("SELECT id FROM orders WHERE state = 'new' ORDER BY id") == [(number,) for number in BAD]
+
+
+def test_each_good_text_gets_its_own_vector(project):
+    provider = """
+        import httpx, json
+
+        def respond(request):
+            texts = json.loads(request.content)["input"]
+            data = [{"index": index, "embedding": f"vector of {text}"} for index, text in enumerate(texts)]
+            return httpx.Response(400 if any(str(bad) in texts for bad in BAD) else 200, json={"data": data[::-1]})
+
+        client = httpx.AsyncClient(base_url="http://provider.test", transport=httpx.MockTransport(respond))
+
+        class vectors:
+            async def upsert(rows):
+                note("vectors", rows)
+    """
+    jobs = project.load("jobs", APP, provider, example("batches", "def embed"))
+    project.queue.send_all(jobs.embed.message([str(number)], model="small") for number in NUMBERS)
+    project.work("--app jobs:app --drain")
+    project.finish(failed=len(BAD))
+    texts = ["A first text", *(str(number) for number in NUMBERS if number not in BAD)]
+    stored = {pair for rows in notes("vectors") for pair in rows.items()}
+    assert stored == {(text, f"vector of {text}") for text in texts}
+
+
+def test_records_that_cannot_be_parsed_hold_up_nobody(project, capfd):
+    jobs = project.load("jobs", APP, example("batches", "def parse_prices"))
+    acks = project.queue.send_all(jobs.parse_prices.message([str(line)]) for line in [*["n/a"] * 30, *NUMBERS])
+    project.work("--app jobs:app")
+    project.finish(failed=30)
+    assert project.results(acks[30:]) == [[number] for number in NUMBERS]
+    assert "This worker pauses" not in capfd.readouterr().err
+
+
+def long_job(project, *parts, rows):
+    """Start a worker for the module of long-jobs.md, with further code and so many orders."""
+    orders = project.load("orders", example("long-jobs", "# orders.py"), *parts)
+    orders.orders.create(orders.engine)
+    ids = f"WITH RECURSIVE ids(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM ids WHERE id < {rows})"
+    project.sql(f"INSERT INTO orders (id, total) {ids} SELECT id, id FROM ids WHERE id <= {rows}")
+    project.work("--app orders:app")
+    return orders
+
+
+def test_a_backfill_converts_each_row_while_other_tasks_change_them(project):
+    function = """
+        @app.task(session=True)
+        def waive(session, order_id):
+            session.execute(orders.update().filter_by(id=order_id).values(total=0, cents=0))
+    """
+    orders = long_job(project, function, rows=200 * COUNT)
+    orders.to_cents.send()
+    project.in_threads(lambda number: orders.waive.send(200 * number + 1))
+    project.finish()
+    assert project.sql("SELECT count(*) FROM orders WHERE cents = total * 100") == [(200 * COUNT,)]
+
+
+def test_each_row_gets_one_task(project):
+    remind = "def send_reminder(order_id): ..."
+    long_job(project, remind, example("long-jobs", "def remind_all"), rows=1_500).remind_all.send()
+    project.finish()
+    assert sorted(task.payload["order_id"] for task in project.tasks(function="remind")) == list(range(1, 1_501))
+
+
+def test_an_import_stores_each_order_although_pages_overlap(project):
+    """Each tenant has five pages. Half of them get a first order again at the end, and half the last cursor."""
+    provider = """
+        from types import SimpleNamespace
+
+        class provider:
+            def list_orders(cursor):
+                end = int(cursor) + 10
+                ids = [*range(int(cursor), end), *([] if end % 100 else [end - 50])]
+                orders = [SimpleNamespace(id=number, total=number) for number in ids]
+                last_cursor = cursor if end % 100 else None
+                return SimpleNamespace(orders=orders, next_cursor=str(end) if end % 50 else last_cursor)
+    """
+    orders = long_job(project, provider, example("long-jobs", "def import_orders"), rows=0)
+    project.queue.send_all(orders.import_orders.message(str(start)) for start in NUMBERS[::PER_TENANT])
+    project.finish()
+    assert project.sql("SELECT id, total FROM orders ORDER BY id") == [(number, number) for number in NUMBERS]
+
+
+@pytest.mark.parametrize(
+    "server", ["uvicorn api:api --port {port}", "gunicorn 'web:serve()' -b 127.0.0.1:{port}"], ids=["FastAPI", "Flask"]
+)
+def test_an_embedded_worker_runs_the_task_of_each_request(project, server):
+    project.save("jobs", example("workers", "# jobs.py"))
+    project.save("api", example("workers", "# api.py"))
+    project.save("web", example("workers", "# web.py"))
+    client = project.serve(server)
+    task_ids = project.in_threads(lambda number: client.post(f"/exports/{number}").json()["task"])
+    project.finish()
+    results = {task.task_id: task.result for task in project.tasks()}
+    assert results == {task_ids[number]: f"{number}.csv" for number in NUMBERS}
+
+
+def test_a_program_gets_each_payload(project):
+    acks = project.queue.send_all(Message("default", {"file": f"cart-{number}.js"}) for number in FEW)
+    project.work(re.search(r"recovery work (.*)", example("workers", "-- sed"))[1])
+    project.wait()
+    assert project.results(acks) == [{"file": f"basket-{number}.js"} for number in FEW]
+
+
+def test_only_committed_orders_are_confirmed(project):
+    definitions, send = example("celery", "def confirm").rsplit("\n\n\n", 1)
+    jobs = project.load("jobs", SESSION, definitions)
+
+    def request(number):
+        with jobs.Session() as session:
+            code = replaced(send, "session.commit", "session.rollback") if number in BAD else send
+            exec(replaced(code, "7", str(number)), {"confirm": jobs.confirm, "session": session})
+
+    project.work("--app jobs:app")
+    project.in_threads(request)
+    project.finish()
+    assert sorted(task.payload["order_id"] for task in project.tasks()) == sorted(set(NUMBERS) - set(BAD))
+
+
+def test_the_largest_chord_adds_up(project):
+    feeds = """
+        def due_feed_ids():
+            return list(range(999))
+
+        @app.task()
+        def sync_feed(feed_id):
+            return feed_id
+    """
+    ack = project.load("jobs", APP, feeds, example("celery", "def sync_all")).sync_all.send()
+    project.work("--app jobs:app")
+    project.finish()
+    assert project.results([ack]) == [sum(range(999))]
+
+
+def test_each_release_makes_its_calls_once(project):
+    project.save("firm", example("workflows", "# firm.py"))
+    project.work("--as firm --app firm:app")
+    acks = project.queue.send_all(Message("release", {}, key=str(number % TENANTS)) for number in NUMBERS[::3])
+    project.finish()
+    assert project.results(acks) == [["wrote the api", "wrote the page"]] * len(acks)
+    assert project.queue.count_tasks(queue="code") == 2 * len(acks)
+
+
+def test_each_order_gets_its_own_payment_whether_that_comes_early_or_late(project):
+    project.save("orders", example("workflows", "def fulfil"))
+    project.work("--app orders:app")
+    acks = project.queue.send_all(Message("orders", {"order": number}) for number in NUMBERS)
+    project.in_threads(
+        lambda number: project.queue.emit(f"paid:{number}", {"cents": number}, to="orders"), NUMBERS[::-1]
+    )
+    project.finish()
+    assert project.results(acks) == [f"shipped for {number} cents" for number in NUMBERS]
+
+
+def test_only_approved_commits_are_published(project):
+    options = re.search(r"recovery work (.*);", example("workflows", "publisher()"))[1]
+    project.work(replaced(options, "--once", ""))
+    acks = project.queue.send_all(Message("publish", {"commit": number}, max_attempts=1) for number in FEW)
+    refused = {acks[number].task_id for number in FEW if number in BAD}
+    with Queue.open(project.url, principal="boss") as boss:
+        unanswered = len(FEW)
+        while unanswered:
+            wait_for(boss.questions)
+            for question in boss.questions():
+                boss.answer(question.task_id, "no" if question.caller in refused else "yes")
+                unanswered -= 1
+    project.wait()
+    assert project.results(acks) == [None if number in BAD else {"commit": number} for number in FEW]

@@ -1,0 +1,47 @@
+"""Opens the page in a browser, checks what it shows, and presses its buttons."""
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect
+
+from tests.plugins.browser import chromium
+
+CUT_OFF = """[...document.querySelectorAll("body *:not(svg *, thead, thead *, .unseen)")].filter((box) =>
+    box.checkVisibility() && (box.getBoundingClientRect().right > innerWidth + 1
+    || (!box.matches("input, select") && box.clientWidth && box.scrollWidth > box.clientWidth + 1))
+).map((box) => box.outerHTML.slice(0, 100))"""
+
+
+@pytest.fixture
+def page(request):
+    """A new tab."""
+    with chromium() as browser:
+        tab = browser.new_page(viewport={"width": getattr(request, "param", 1200), "height": 800}, has_touch=True)
+        expect.set_options(timeout=30_000)
+        tab.errors = []
+        tab.on("pageerror", tab.errors.append)
+        tab.on("console", lambda message: tab.errors.append(message.text) if message.type == "error" else None)
+        yield tab
+        assert tab.errors == []
+
+
+def look(page):
+    """Let axe look at a page, on a desk and on a phone, by day and by night. Nothing may be cut off."""
+    size = page.viewport_size
+    page.wait_for_load_state()
+    page.dispatch_event("body", "pointerdown")  # An update would replace what axe is looking at.
+    for width, scheme in ((1200, "light"), (390, "dark")):
+        page.set_viewport_size({"width": width, "height": 800})
+        page.emulate_media(color_scheme=scheme)
+        assert [(found["id"], found["nodes"][0]["html"]) for found in Axe().run(page).response["violations"]] == []
+        assert page.evaluate(CUT_OFF) == []
+    page.set_viewport_size(size)
+    page.dispatch_event("body", "pointerup")
+
+
+def press(page, button, why=None):
+    """Open the question behind a button, and confirm it."""
+    page.get_by_text(button, exact=True).click()
+    if why:
+        page.get_by_role("textbox", name="Reason (").fill(why)
+    page.get_by_role("button", name=f"{button} now").click()
