@@ -28,7 +28,7 @@ class QueueLimit:
     """The limits of a queue, as set by `Queue.limit`.
 
     - `held_until`: set while a handler has paused the queue for all workers, by raising `Postponed(everywhere=True)`.
-    - `reason`: set if a limit keeps the task that has waited longest from starting, and says why.
+    - `reason`: set if a limit keeps the waiting tasks from starting, and says why.
     """
 
     rate: str | None = None

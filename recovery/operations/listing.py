@@ -17,7 +17,7 @@ from recovery.model.queue_limits import QueueLimit
 from recovery.model.validation import is_text_key
 from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
-from recovery.repositories.sql.tasks.turns import TurnSql
+from recovery.repositories.sql.tasks.turns import held_back_tenants
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import Tables, in_state, is_parked
@@ -58,14 +58,11 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
 
 
 def _limits(unit: Unit) -> dict[str, QueueLimit]:
-    """Return the limits of each queue that has any, with the reason if they keep its oldest task from starting."""
-    repository = LimitSql(unit)
-    limits = repository.all()
-    with_turns = [queue for queue, limit in limits.items() if limit.per_tenant and limit.reason is None]
-    for queue, row in (repository.of_queues(with_turns) if with_turns else {}).items():
-        if row.per_tenant and TurnSql(unit, row, repository.tenant_usage(row)).is_oldest_held_back():
-            reason = f"the tenant that has waited longest is limited to {row.per_tenant} at a time"
-            limits[queue] = replace(limits[queue], reason=reason)
+    """Return the limits of each queue that has any, with the reason if they keep its waiting tasks from starting."""
+    limits = LimitSql(unit).all()
+    for queue, limit in limits.items():
+        if limit.per_tenant and limit.reason is None and held_back_tenants(unit, queue):
+            limits[queue] = replace(limit, reason=f"their tenants are limited to {limit.per_tenant} at a time")
     return limits
 
 

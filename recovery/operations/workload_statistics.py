@@ -113,14 +113,16 @@ class WorkloadSql(Sql):
         """The pending and running tasks."""
         return OpenTasks(self.unit)
 
-    def start_count(self, queue: str, function: str | None, seconds: float) -> float:
-        """Return how many tasks of a queue, or of one of its functions, have started in the last `seconds`."""
+    def start_count(self, queue: str, function: str | None, seconds: float, tenants: Sequence[str | None]) -> float:
+        """Return how many tasks of a queue have started in the last `seconds`, perhaps of a function or tenants."""
         tasks = self.tables.tasks
         has_run = (tasks.c.state != states.PENDING) | (of_last_attempt(self.tables, "kind") == EntryKind.CHUNK.value)
         has_started = (tasks.c.claimed_at > self.now - seconds, has_run)
         started = sa.select(tasks.c.number).where(unindexed_text(tasks.c.queue) == queue, *has_started)
         if function is not None:
             started = started.where(function_name(self.tables) == function)
+        if tenants:
+            started = started.where(tasks.c.tenant.in_(tenants))
         totals = (sa.select(sa.func.sum(sample.restrict(started).subquery().c.weight)) for sample in self._samples)
         return float(sum(self.execute(total).scalar() or 0 for total in totals))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -21,6 +22,7 @@ from recovery.repositories.sql.messages.keys import SEPARATOR
 from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunSql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.lists import function_name
+from recovery.repositories.sql.tasks.turns import held_back_tenants
 from recovery.storage.backends.sql import is_same, rounded_down, unindexed_number, unindexed_text
 from recovery.storage.schema import in_state
 
@@ -49,6 +51,8 @@ class Backlog(NamedTuple):
     first_number: int | None = None
     first_deadline: float = math.inf
     """The lowest number and the earliest deadline among its blocked tasks."""
+    tenants: Sequence[str | None] = ()
+    """The tenants at their limit, if all claimable tasks are theirs. Other tenants' starts do not shorten the wait."""
 
 
 class BacklogSql(Sql):
@@ -82,7 +86,10 @@ class BacklogSql(Sql):
         and the one with the most newly blocked tasks.
         """
         if status.queue not in self._by_queue:
-            self._by_queue[status.queue] = self._read_backlogs(status)
+            whole, *keys = self._read_backlogs(status)
+            if status.limit is not None and status.limit.per_tenant:
+                whole = whole._replace(tenants=held_back_tenants(self.unit, status.queue))
+            self._by_queue[status.queue] = [whole, *keys]
         return self._by_queue[status.queue]
 
     def _read_backlogs(self, status: QueueStatus) -> list[Backlog]:
@@ -184,11 +191,13 @@ class BacklogSql(Sql):
         is_member = (unindexed_text(tasks.c.queue) == queue) & is_work(tasks)
         if backlog.key is not None:
             is_member &= unindexed_text(tasks.c.key) == backlog.key
+        if backlog.tenants:
+            is_member &= tasks.c.tenant.in_(backlog.tenants)
         earliest = self.now - history.steps * STEP_SECONDS
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
         # The tasks that have started most recently are those just before the first one that still waits.
-        tops = [first_waiting - 1] if backlog.key is not None else [last_number, first_waiting - 1]
+        tops = [first_waiting - 1] if backlog.key is not None or backlog.tenants else [last_number, first_waiting - 1]
         share = backlog.size / (last_number - first_waiting + 1)
         samples = self._workload.samples_from(tops, self._workload.exact_count(share))
         exact_ages = []

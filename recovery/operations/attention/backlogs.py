@@ -72,14 +72,15 @@ class Backlogs:
         seconds = None
         if is_served and waited >= STEP_SECONDS:
             # Other functions may be quicker, or pass the backlog with a higher priority, so go by this one's own rate.
-            rate = self._current_rate(status.queue, function, waited)
+            rate = self._current_rate(status.queue, function, backlog)
             seconds = (backlog.size if function is None else counts[function]) / rate if rate else None
         return LargeBacklog(status.queue, backlog.size, function, seconds)
 
-    def _current_rate(self, queue: str, function: str | None, waited: float) -> float:
-        """Return the starts per second in the shortest recent period that has a few. Before `waited`, it was idle."""
+    def _current_rate(self, queue: str, function: str | None, backlog: Backlog) -> float:
+        """Return the starts per second in the shortest recent period that has a few, since the backlog began."""
+        waited = self.now - backlog.oldest_at
         for period in (MINUTE, 4 * MINUTE, RECENT_SECONDS):
-            starts = self._workload.start_count(queue, function, min(period, waited))
+            starts = self._workload.start_count(queue, function, min(period, waited), backlog.tenants)
             if starts >= STARTS_MIN / 2:
                 break
         return starts / min(period, waited)

@@ -249,10 +249,27 @@ def test_17_8_a_tenants_limit_is_named_as_the_reason(queue):
     waiting = send(queue, "aaa")[-1]
     assert queue.queues()[0].limit.reason is None
     claim_all(queue)
+    assert queue.queues()[0].limit.reason == "their tenants are limited to 2 at a time"
     (other,) = send(queue, "b")
     assert queue.explain(waiting).next.endswith("but its tenant is limited to 2 at a time")
     assert queue.explain(other).next.endswith("but 2 of 2 slots are busy")
-    assert queue.queues()[0].limit.reason == "the tenant that has waited longest is limited to 2 at a time"
+    assert queue.queues()[0].limit.reason is None  # A higher limit would only take slots from the other tenant.
+
+
+def test_17_8_a_flood_is_forecast_by_its_own_tenants_starts(queue, clock):
+    """The flood starts 24 tasks a minute, and small tenants ten times as many."""
+    send(queue, "a" * 300, expires_in=400, reply_to=None)
+    for _ in range(24):
+        send(queue, "bcdefghijk" * 2, reply_to=None)
+        claims = claim_all(queue)
+        clock.advance(5)
+        queue.finish_batch([(claim, None) for claim in claims])
+    claim_all(queue)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 30, 0)])
+    overview = queue.overview()
+    (concern,) = overview.attention
+    assert (concern.kind, concern.count) == ("will_expire", pytest.approx(250 - 112, rel=0.2))
+    assert overview.backlogs[0].seconds == pytest.approx(625, rel=0.2)
 
 
 def test_17_8_a_tenants_backlog_gets_no_advice_to_add_workers(queue, clock):
@@ -267,7 +284,7 @@ def test_17_8_a_tenants_backlog_gets_no_advice_to_add_workers(queue, clock):
     queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
     (concern,) = queue.overview().attention
     assert (concern.kind, concern.command) == ("falling_behind", "recovery limit default")
-    assert concern.sentence.endswith("The tenant that has waited longest is limited to 2 at a time")
+    assert concern.sentence.endswith("Their tenants are limited to 2 at a time")
 
 
 @dataclass

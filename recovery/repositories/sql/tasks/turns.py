@@ -23,7 +23,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.limits.start_limits import LimitRow, TenantUsage
+from recovery.repositories.sql.limits.start_limits import LimitRow, LimitSql, TenantUsage
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.tasks.claimable import (
     LIMIT,
@@ -95,10 +95,9 @@ class TurnSql(Sql):
             for level in self._priorities()
         )
 
-    def is_oldest_held_back(self) -> bool:
-        """Return whether the claimable task that has waited longest belongs to a tenant that has reached its limit."""
-        oldest = self.fetch_first(TenantRow, _oldest_tenant(self.tables), of_queue=self._limit.queue)
-        return oldest is not None and not self._usage.starts(oldest.tenant)
+    def is_held_back(self) -> bool:
+        """Return whether tasks are claimable, but only those of tenants that are at their limit. This only reads."""
+        return bool(self._priorities()) and not self.has_turn()
 
     def _priorities(self) -> list[PriorityRow]:
         rows = self.fetch(PriorityRow, _priorities(self.tables), of_queue=self._limit.queue)
@@ -135,6 +134,16 @@ class TurnSql(Sql):
 
     def _parameters(self, priority: int) -> dict[str, Any]:
         return {"of_queue": self._limit.queue, "of_priority": priority}
+
+
+def held_back_tenants(unit: Unit, queue: str) -> list[str | None]:
+    """Return the tenants that are at their limit, if that is the only reason why a queue's tasks wait."""
+    limits = LimitSql(unit)
+    row = limits.of_queues([queue]).get(queue)
+    if row is None or not row.per_tenant:
+        return []
+    usage = limits.tenant_usage(row)
+    return usage.full_tenants() if TurnSql(unit, row, usage).is_held_back() else []
 
 
 def _group_of(tenant: str | None) -> str:
@@ -178,17 +187,6 @@ def _priorities(tables: Tables) -> sa.Executable:
         delayed.scalar_subquery().is_not(None).label("has_ended_delay"),
         oldest.with_only_columns(tasks.c.seen_available_at).scalar_subquery().is_(None).label("has_unindexed"),
     ).where(is_unpaused(tables, QUEUE), newest.scalar_subquery().is_not(None))
-
-
-@cache
-def _oldest_tenant(tables: Tables) -> sa.Executable:
-    tasks: Any = tables.tasks.alias("t")
-    priority = _each_priority()
-    oldest = in_claim_order(tasks, QUEUE, priority, has_bookmark=False).limit(ONE)
-    tenant = oldest.with_only_columns(tasks.c.tenant).scalar_subquery()
-    since = oldest.with_only_columns(tasks.c.available_at).scalar_subquery()
-    rows = sa.select(tenant.label("tenant")).select_from(priority.table).where(since.is_not(None))
-    return rows.order_by(since).limit(ONE)
 
 
 def _marked_as_seen(tasks: sa.Table, rows: sa.Select[Any]) -> sa.Update:
