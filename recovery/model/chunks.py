@@ -60,9 +60,13 @@ def advanced(checkpoint: object, changes: object, fence: int) -> ChunkPosition:
     before = ChunkPosition(0, {}, 0) if checkpoint is None else position_in(checkpoint)
     if before is None:
         raise InvalidEnvelope(DO_NOT_MIX, field="result")
-    arguments = before.arguments | changes
-    is_unchanged = bool(changes) and canonical_json(arguments) == canonical_json(before.arguments)
-    return ChunkPosition(before.chunks + 1, arguments, fence, before.unchanged_chunks + 1 if is_unchanged else 0)
+    unchanged_chunks = before.unchanged_chunks + 1 if repeats(before, changes) else 0
+    return ChunkPosition(before.chunks + 1, before.arguments | changes, fence, unchanged_chunks)
+
+
+def repeats(position: ChunkPosition, changes: dict[str, Any]) -> bool:
+    """Return whether a chunk names arguments, but changes none."""
+    return bool(changes) and canonical_json(position.arguments | changes) == canonical_json(position.arguments)
 
 
 def encoded_changes(changes: dict[str, Any]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
@@ -9,7 +10,7 @@ from typing import Any, Final
 from recovery import handlers
 from recovery.app.task_functions import UnknownArgumentError
 from recovery.errors import InvalidEnvelope
-from recovery.model.chunks import position_in
+from recovery.model.chunks import position_in, repeats
 from recovery.model.exchange import TRIAL_SECONDS, Action, Update
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
@@ -34,8 +35,8 @@ STILL_POLLING: Final = (
     "Otherwise, check when it ends: a feed may repeat its last cursor."
 )
 CHUNK_DROPPED: Final = (
-    "{caller} called {name!r} directly, which ran one chunk and returned NextChunk, so the rest of that job has not "
-    "run. Send it as a task instead, or return its result if it continues the same job."
+    "{caller} called {name!r} directly, which ran one chunk and returned NextChunk. Unless you have sent the rest of "
+    "that job, it never runs. Send it as a task instead, or return its result if it continues the same job."
 )
 UNCHANGED_CHUNKS_MAX: Final = 4
 UNCHANGED_DELAYED_CHUNKS_MAX: Final = 100
@@ -163,7 +164,7 @@ class Decider:
             return attempt.divide_result(result, self._of_part)
         if isinstance(result, handlers.NextChunk):
             changes = attempt.callee.changes_of(result)
-            _warn_unless_advancing(attempt, result)
+            _warn_unless_advancing(attempt, result, changes)
             return endings.next_chunk(attempt.claim, changes, result.delay_seconds)
         if attempt.callee.batch is not None:
             result = values_of(attempt, result)
@@ -190,8 +191,9 @@ def _is_chunk(attempt: Attempt, result: object) -> bool:
     return isinstance(result, handlers.NextChunk) or position_in(attempt.claim.checkpoint) is not None
 
 
-def _warn_unless_advancing(attempt: Attempt, chunk: handlers.NextChunk) -> None:
-    if (position := position_in(attempt.claim.checkpoint)) is None:
+def _warn_unless_advancing(attempt: Attempt, chunk: handlers.NextChunk, changes: str) -> None:
+    position = position_in(attempt.claim.checkpoint)
+    if position is None or not position.unchanged_chunks or not repeats(position, json.loads(changes)):
         return
     if not chunk.delay_seconds and position.unchanged_chunks >= UNCHANGED_CHUNKS_MAX:
         warn_once(NOT_ADVANCING.format(name=attempt.callee.name))

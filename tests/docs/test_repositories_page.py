@@ -5,10 +5,11 @@ import sys
 import types
 from unittest.mock import Mock
 
+import psycopg
 import pytest
 import sqlalchemy as sa
 
-from recovery import Busy, CommitUnknown, Queue, Unavailable, migrate
+from recovery import Busy, Queue, migrate
 from tests.docs.doc_blocks import BLOCK, FILE_NAME, run
 from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_postgresql
@@ -57,12 +58,19 @@ def database_module(monkeypatch, url):
     return module
 
 
-def test_the_program_repeats_a_transaction_after_busy(monkeypatch):
+def test_the_program_repeats_a_transaction_after_a_conflict(monkeypatch):
     database = database_module(monkeypatch, "sqlite://")
-    assert database.transact(Mock(side_effect=[Busy, Unavailable, "stored"])) == "stored"
+    conflict = sa.exc.OperationalError("COMMIT", None, psycopg.errors.SerializationFailure())
+    assert database.transact(Mock(side_effect=[Busy, conflict, "stored"])) == "stored"
     with pytest.raises(sa.exc.OperationalError, match="no such table"):
         database.transact(lambda connection: connection.execute(database.orders.select()))
     database.engine.dispose()
+
+
+def test_a_wrong_url_fails_at_once(monkeypatch, tmp_path):
+    database = database_module(monkeypatch, f"sqlite:///{tmp_path}/missing/shop.db")
+    with pytest.raises(sa.exc.OperationalError):
+        database.transact(Mock())
 
 
 @only_postgresql
@@ -75,7 +83,7 @@ def test_the_program_does_not_repeat_a_transaction_whose_commit_was_cut_off(monk
             other.exec_driver_sql(f"SELECT pg_terminate_backend({process_id}, 10000)")
 
     work = Mock(side_effect=end_connection)
-    with pytest.raises(CommitUnknown):
+    with pytest.raises(sa.exc.OperationalError):
         database.transact(work)
     assert work.call_count == 1
     database.engine.dispose()

@@ -253,3 +253,14 @@ def test_9_16_only_repositories_on_the_database_of_the_test_use_its_clock(engine
     with redirect(App(), engine, clock=ManualClock(1_000)):
         pass
     assert time_of_a_send(engine) == pytest.approx(time.time(), abs=60)
+
+
+@only_postgresql
+def test_9_16_hosts_in_the_query_of_a_url_tell_databases_apart(database_url):
+    url = sa.make_url(database_url).set(drivername="postgresql+psycopg")
+    plain = sa.URL.create(url.drivername, url.username, url.password, database=url.database, query=url.query)
+    test_url = plain.update_query_dict({"host": url.host, "port": str(url.port)} if url.host else {})
+    real = sa.create_engine(plain.update_query_dict({"host": ["one.invalid:5432", "two.invalid:5432"]}))
+    tested = sa.create_engine(test_url, poolclass=sa.NullPool)
+    with redirect(App(), tested) as queue, pytest.raises(Misconfigured, match="another database"):
+        queue.on(sessionmaker(real)())

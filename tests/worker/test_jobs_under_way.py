@@ -1,9 +1,12 @@
 """A job that runs in chunks can be watched, and a slip does not spoil it (clauses 4.44, 4.45 and 8.15)."""
 
+import asyncio
+import gc
 import math
 from dataclasses import asdict, dataclass
 from decimal import Decimal
 
+import pydantic
 import pytest
 
 import recovery
@@ -101,6 +104,15 @@ def test_4_45_polling_only_warns_after_a_hundred_chunks(queue, caplog, count, wa
     assert (caplog.text.count("same position"), caplog.text.count("Warning")) == (warnings, warnings)
 
 
+@on_sqlite
+def test_4_45_a_job_that_has_waited_and_goes_on_is_not_blamed(queue, caplog):
+    app = App()
+    results = iter([NextChunk(page=1).delayed(1)] * 6 + [NextChunk(page=2), "ready"])
+    job = app.task(lambda page=0: next(results), name="job")
+    assert run_request(queue, app, queue.send(job.message()).task_id).result == "ready"
+    assert "Warning" not in caplog.text
+
+
 def test_4_45_the_count_is_stored_so_that_each_chunk_may_have_another_worker(queue, clock, caplog):
     def new_app():
         app = App()
@@ -159,6 +171,25 @@ def test_4_45_so_does_one_that_was_awaited(queue, caplog, returns, warnings):
     assert caplog.text.count("directly") == warnings
 
 
+@on_sqlite
+def test_4_45_a_direct_call_can_be_cancelled_before_it_starts(queue, recwarn):
+    app = App()
+
+    @app.task
+    async def job():
+        pass
+
+    @app.task
+    async def caller():
+        call = asyncio.create_task(job())
+        call.cancel()
+        await asyncio.gather(call, return_exceptions=True)
+
+    assert run_request(queue, app, queue.send(caller.message()).task_id).state == "done"
+    gc.collect()
+    assert not [warning for warning in recwarn if "never awaited" in str(warning.message)]
+
+
 @pytest.mark.parametrize("first", ["x" * 60_000, ""], ids=["in total", "at once"])
 def test_4_44_the_error_for_a_large_position_names_its_largest_argument(queue, first):
     app = App()
@@ -191,3 +222,15 @@ def test_4_41_a_huge_result_of_a_batch_fails_only_its_task(queue):
     run_claimable(queue, app)
     assert queue.task(task_ids[0]).result == [[0, 1]]
     assert "at most 100000 values" in queue.task(task_ids[1]).reason
+
+
+@on_sqlite
+def test_11_6_a_huge_field_that_a_model_leaves_out_does_not_count(queue):
+    @pydantic.dataclasses.dataclass
+    class Summary:
+        total: int
+        rows: list[int] = pydantic.Field(exclude=True)
+
+    app = App()
+    job = app.task(lambda task: task.once(lambda: Summary(3, [0] * 250_000)), name="job", steps=True)
+    assert run_request(queue, app, queue.send(job.message()).task_id).result == {"total": 3}

@@ -6,19 +6,37 @@ and then read what its holder has committed, which a snapshot hides.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from recovery.errors import Misconfigured
 from recovery.storage.backends.base import READ_COMMITTED
 
-SESSION_FUNCTION: Final = "A task function with session=True"
-SEPARATE_ENGINE: Final = (
-    "{call} needs READ COMMITTED, but the transaction is at {level}. Use a separate engine for it, created with "
-    'isolation_level="READ COMMITTED". Do not lower the level of your own transactions: they could then lose updates.'
+
+class RefusedCall(NamedTuple):
+    """A call that needs READ COMMITTED, and what an application at another level can do instead."""
+
+    name: str
+    remedy: str = (
+        'Use a separate engine for it, created with isolation_level="READ COMMITTED". It then commits apart from your '
+        "transaction."
+    )
+
+
+SESSION_FUNCTION: Final = RefusedCall(
+    "A task function with session=True",
+    "Leave out session=True, open your own session, and make the function safe to run twice. A separate engine at READ "
+    "COMMITTED is safe only if the function reads the rows that it changes with with_for_update().",
+)
+SEND_REMEDY: Final = (
+    "Send it without them, or send a plain task that sends it. On a separate engine at READ COMMITTED, it would be "
+    "stored even if you roll back."
 )
 
 
-def require_read_committed(level: str | None, call: str) -> None:
+def require_read_committed(level: str | None, call: RefusedCall) -> None:
     """Raise Misconfigured, naming the call, for any isolation level but READ COMMITTED."""
     if level != READ_COMMITTED:
-        raise Misconfigured(SEPARATE_ENGINE.format(call=call, level=str(level).upper()))
+        raise Misconfigured(
+            f"{call.name} needs READ COMMITTED, but the transaction is at {str(level).upper()}. {call.remedy} Do not "
+            "lower the level of your own transactions: they could then lose updates."
+        )

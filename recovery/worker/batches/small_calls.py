@@ -23,7 +23,7 @@ LIMITED: Final = (
     "the queue's limit ({limit}) counts tasks, not calls. Raise or remove it. To limit the requests to a provider, "
     "use few slots and Postponed."
 )
-DIFFERS: Final = "their argument {argument!r} differs. Put that value inside the items."
+DIFFERS: Final = "their argument {argument!r} differs. Put that value inside the items, and pass a tenant with using()."
 
 
 class SmallCalls:
@@ -48,7 +48,9 @@ class SmallCalls:
         is_held_back = is_cut_by_limit and was_left_behind and sum(sizes) <= self._small_items
         self._limited_claims = self._limited_claims + 1 if is_held_back else 0
         if self._limited_claims >= SMALL_CLAIMS_MAX:
-            self._warn(LIMITED.format(limit=self._limit_of(first.queue)))
+            self._limited_claims = 0
+            if (limit := self._reached_limit(first.queue)) is not None:
+                self._warn(LIMITED.format(limit=limit))
         elif max(sizes) <= self._small_items <= sum(sizes) / 2:
             argument = self._differing_argument([group[0].claim for group in groups if group[0].item_count])
             if argument is not None:
@@ -61,10 +63,13 @@ class SmallCalls:
         name = max(sorted(counts), key=counts.__getitem__, default=None)
         return name if name is not None and counts[name] >= max(2, len(claims) / 2) else None
 
-    def _limit_of(self, queue: str) -> str:
+    def _reached_limit(self, queue: str) -> str | None:
+        """Describe the queue's limits, or return None if they keep no task waiting."""
         with suppress(RecoveryError):
             for status in self._queue.queues(with_ended=False):
                 if status.queue == queue and (limit := status.limit) is not None:
+                    if limit.reason is None:
+                        return None
                     values = start_limits_of(limit)
                     return ", ".join(f"{name}={value}" for name, value in values.items() if name != "fair")
         return "rate, running or per_tenant"

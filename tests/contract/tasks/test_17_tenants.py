@@ -12,6 +12,7 @@ from recovery import Busy, InboxRepository, InvalidEnvelope, Message, QueueLimit
 from recovery.model.exchange import Demand, Exchange
 from recovery.model.messages import WorkerSlots
 from recovery.repositories.sql.readiness import ReadinessSql
+from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.repositories.sql.unit import Unit
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite
@@ -152,6 +153,32 @@ def test_17_10_a_claim_from_several_queues_counts_each_by_itself(queue):
         "sms": 1,
         "plain": 3,
     }
+
+
+def test_17_10_a_new_tenants_task_does_not_put_its_queue_behind_the_others(queue, clock):
+    for _ in range(10):
+        send(queue, "a")
+        send(queue, "-", to="other")
+        clock.advance(1)
+    queue.finish(queue.claim("w"), None)
+    send(queue, "b")
+    assert letters(queue.claim("w", ["default", "other"]) for _ in range(4)) == "--ba"
+
+
+@only_postgresql
+def test_17_10_an_idle_worker_locks_the_limits_only_if_a_task_may_start(queue, engine):
+    def is_locked_by_a_poll():
+        with engine.begin() as polling, engine.begin() as other:
+            ExchangeSql(Unit(polling, queue.settings)).exchange(Exchange("idle", demands=[Demand(("default",), 1)]))
+            return (
+                other.execute(queue.settings.tables.limits.select().with_for_update(skip_locked=True)).first() is None
+            )
+
+    send(queue, "aaa")
+    claim_all(queue)
+    assert not is_locked_by_a_poll()
+    send(queue, "b")
+    assert is_locked_by_a_poll()
 
 
 def test_17_10_the_repositories_take_turns_too(queue, plain_engine):

@@ -175,6 +175,8 @@ def test_9_31_other_writes_are_refused_by_name(queue, connection, level, unchang
         (r"finish\(\)", lambda: queue.on(connection).finish(claim, "sent")),
         (r"cancel\(\)", lambda: queue.on(connection).cancel(claim.task_id)),
         (r"retry\(\)", lambda: tasks.retry(claim.task_id)),
+        (r"pause\(\)", lambda: queue.on(connection).pause("mail")),
+        (r"run_now\(\)", lambda: queue.on(connection).run_now(claim.task_id)),
         (r"claim_reply\(\)", lambda: OutboxRepository(connection, queue.settings).claim_reply("dispatcher")),
     ]
     with unchanged():
@@ -184,11 +186,26 @@ def test_9_31_other_writes_are_refused_by_name(queue, connection, level, unchang
         connection.commit()
 
 
+def test_9_31_a_refused_send_is_not_simply_sent_to_another_engine(queue, connection):
+    with pytest.raises(Misconfigured, match=r"Send it without them.* stored even if you roll back"):
+        InboxRepository(connection, queue.settings).send("mail", {}, key="a")
+
+
+def test_9_31_each_transaction_has_its_level_checked(queue, database_url, level):
+    def scenario(connection):
+        with connection.begin():
+            bound = queue.on(connection)
+        with connection.execution_options(isolation_level=level).begin(), pytest.raises(Misconfigured, match=level):
+            bound.send("mail", {}, key="a")
+
+    connected(database_url, "psycopg2", scenario)
+
+
 def test_9_31_a_function_with_a_session_is_refused_before_it_runs(queue, strict_engine):
     app = App(session=sessionmaker(strict_engine))
     mail = app.task(name="mail", session=True)(lambda session: pytest.fail("It ran."))
     queue.send(mail.message())
-    with pytest.raises(Misconfigured, match="session=True needs READ COMMITTED"):
+    with pytest.raises(Misconfigured, match=r"session=True needs READ COMMITTED.* Leave out session=True"):
         run_claimable(queue, app)
 
 

@@ -864,6 +864,23 @@ def test_4_42_a_split_that_repeats_sends_causes_a_warning(queue, way, caplog, ha
 
 
 @plain
+@pytest.mark.parametrize(("per_tenant", "warnings"), [(2, 1), (10_000, 0)])
+def test_4_43_only_a_limit_that_is_reached_is_blamed_for_small_calls(live_queue, way, caplog, per_tenant, warnings):
+    """New tasks were due before the last claim, which is how a sender's late commit looks to the worker."""
+
+    def send_next(numbers):
+        live_queue.send_all([double.using(tenant="a").message([number + 1]) for number in numbers if number < 10])
+        with live_queue.engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE tasks SET available_at = available_at - 60 WHERE state = 'pending'")
+
+    double = doubling(way, [], send_next, batch=20)
+    live_queue.limit("default", per_tenant=per_tenant)
+    live_queue.send_all([double.using(tenant="a").message([0])] * 4)
+    run_claimable(live_queue, way.app)
+    assert caplog.text.count(f"per_tenant={per_tenant}") == warnings
+
+
+@plain
 @pytest.mark.parametrize(("running", "factors", "cause"), [(2, 1, "running=2"), (None, 10, "'factor'"), (20, 2, None)])
 def test_4_43_small_calls_cause_a_warning_with_their_cause(live_queue, way, caplog, running, factors, cause):
     double = doubling(way, [], batch=20)

@@ -64,7 +64,9 @@ def doctor(
             if (app or handler) and not _tasks_are_elsewhere(queue):
                 findings = list(_rehearsal_findings(queue, app, handler, queues))
                 command = suggested("doctor", app=None, **database_options(database.url, database.table_prefix))
-                print(f"The database itself was not checked. To check it, run:\n  {command}", file=sys.stderr)
+                password = ", with its password in PGPASSWORD" if queue.runtime.url.password else ""
+                print(f"The database itself was not checked.\nTo check it, run this{password}:", file=sys.stderr)
+                print(f"  {command}", file=sys.stderr)
             else:
                 findings = queue.doctor()
     except RecoveryError as error:
