@@ -17,11 +17,12 @@ from contextlib import closing
 import sqlalchemy as sa
 
 from recovery import Queue, migrate, open_engine
-from recovery.compat.releases import FIRST_RELEASE, RELEASES, releases_since
+from recovery.compat.releases import FIRST_RELEASE, LAST_RELEASE, RELEASES, releases_since
 from recovery.storage.migrate import downgrade
 from recovery.storage.schema import VERSION
 from tests.migrations import samples
 from tests.plugins.pg_server import start_server
+from tests.repositories.costs.large_tables import fill
 
 MEASURED = [version for version in reversed(releases_since("0.2.0")) if RELEASES[version].revision != VERSION]
 WRITE = sa.text("UPDATE tasks SET fence = fence WHERE number = 1")
@@ -51,6 +52,17 @@ def measure(url, count):
         sys.stdout.flush()
 
 
+def measure_last_release(url, count):
+    """Fill an empty database directly, which is much quicker, and print the wait of the latest upgrade."""
+    migrate(url)
+    downgrade(url, RELEASES[LAST_RELEASE].revision)
+    engine = open_engine(url, busy_seconds=600)
+    fill(engine, count)
+    engine.dispose()
+    seconds = longest_wait_during_upgrade(url)
+    sys.stdout.write(f"{url.partition(':')[0]}: {count:,} tasks, from {LAST_RELEASE}, a writer waits {seconds:.1f} s\n")
+
+
 def longest_wait_during_upgrade(url):
     """Keep writing to `tasks` while the tables are upgraded, and return the seconds that the slowest write took."""
     engine = open_engine(url, busy_seconds=600)
@@ -72,11 +84,14 @@ def main():
     """Measure each size on both databases."""
     parser = argparse.ArgumentParser(prog="python -m tests.migrations.large", description=__doc__)
     parser.add_argument("tasks", type=int, nargs="*", default=[50_000, 1_000_000])
-    for count in parser.parse_args().tasks:
+    parser.add_argument("--last", action="store_true", help="measure only the upgrade from the last release")
+    options = parser.parse_args()
+    run = measure_last_release if options.last else measure
+    for count in options.tasks:
         with tempfile.TemporaryDirectory() as folder:
-            measure(f"sqlite:///{folder}/recovery.db", count)
+            run(f"sqlite:///{folder}/recovery.db", count)
         with closing(start_server(durable=True)) as server:
-            measure(server.create_database(), count)
+            run(server.create_database(), count)
 
 
 if __name__ == "__main__":
