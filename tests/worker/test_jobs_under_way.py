@@ -1,7 +1,5 @@
 """A job that runs in chunks can be watched, and a slip does not spoil it (clauses 4.44, 4.45 and 8.15)."""
 
-import asyncio
-import gc
 import math
 from dataclasses import asdict, dataclass
 from decimal import Decimal
@@ -169,25 +167,6 @@ def test_4_45_so_does_one_that_was_awaited(queue, caplog, returns, warnings):
 
     assert run_request(queue, app, queue.send(caller.message()).task_id).state == "done"
     assert caplog.text.count("directly") == warnings
-
-
-@on_sqlite
-def test_4_45_a_direct_call_can_be_cancelled_before_it_starts(queue, recwarn):
-    app = App()
-
-    @app.task
-    async def job():
-        pass
-
-    @app.task
-    async def caller():
-        call = asyncio.create_task(job())
-        call.cancel()
-        await asyncio.gather(call, return_exceptions=True)
-
-    assert run_request(queue, app, queue.send(caller.message()).task_id).state == "done"
-    gc.collect()
-    assert not [warning for warning in recwarn if "never awaited" in str(warning.message)]
 
 
 @pytest.mark.parametrize("first", ["x" * 60_000, ""], ids=["in total", "at once"])

@@ -28,8 +28,8 @@ SESSION_FUNCTION: Final = RefusedCall(
     "COMMITTED is safe only if the function reads the rows that it changes with with_for_update().",
 )
 SEND_REMEDY: Final = (
-    "Send it without them, or send a plain task that sends it. On a separate engine at READ COMMITTED, it would be "
-    "stored even if you roll back."
+    "Send it without them, or send a plain task that sends it; neither keeps the order of a key's tasks. A separate "
+    "engine at READ COMMITTED keeps that order, but the message is then stored even if you roll back."
 )
 
 

@@ -35,6 +35,7 @@ class SmallCalls:
         self._small_items = SMALL_SHARE * (callee.batch or 0)
         self._claimed_at = -math.inf
         self._limited_claims = 0
+        self._has_read_limit = False
         self._has_warned = False
 
     def notice(self, groups: Sequence[Sequence[Attempt]], *, is_cut_by_limit: bool) -> None:
@@ -47,8 +48,8 @@ class SmallCalls:
         self._claimed_at = first.lease_until - self._queue.settings.lease_seconds
         is_held_back = is_cut_by_limit and was_left_behind and sum(sizes) <= self._small_items
         self._limited_claims = self._limited_claims + 1 if is_held_back else 0
-        if self._limited_claims >= SMALL_CLAIMS_MAX:
-            self._limited_claims = 0
+        if self._limited_claims >= SMALL_CLAIMS_MAX and not self._has_read_limit:
+            self._has_read_limit = True  # That counts the tasks of all queues, so it is done only once.
             if (limit := self._reached_limit(first.queue)) is not None:
                 self._warn(LIMITED.format(limit=limit))
         elif max(sizes) <= self._small_items <= sum(sizes) / 2:

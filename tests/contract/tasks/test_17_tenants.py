@@ -155,16 +155,6 @@ def test_17_10_a_claim_from_several_queues_counts_each_by_itself(queue):
     }
 
 
-def test_17_10_a_new_tenants_task_does_not_put_its_queue_behind_the_others(queue, clock):
-    for _ in range(10):
-        send(queue, "a")
-        send(queue, "-", to="other")
-        clock.advance(1)
-    queue.finish(queue.claim("w"), None)
-    send(queue, "b")
-    assert letters(queue.claim("w", ["default", "other"]) for _ in range(4)) == "--ba"
-
-
 @only_postgresql
 def test_17_10_an_idle_worker_locks_the_limits_only_if_a_task_may_start(queue, engine):
     def is_locked_by_a_poll():

@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from unittest import mock
 
 import pytest
 import sqlalchemy as sa
@@ -27,6 +28,17 @@ def test_17_2_a_claim_counts_the_one_that_it_has_waited_for(queue, other, race, 
     _, second = race(lambda methods: methods.claim("a"), lambda: other.claim("b"), commit=commit)
     second = second or other.claim("b")  # On a slow machine, it may have given up its wait.
     assert (second is None) == commit
+
+
+@only_postgresql
+def test_17_10_a_worker_waits_for_the_limits_if_a_task_may_start(queue, other, rival, engine):
+    queue.limit("default", per_tenant=1)
+    queue.send_all([Message("default", {}, tenant=tenant) for tenant in "ab"])
+    with mock.patch("recovery.repositories.sql.limits.start_limits.WAIT_MS", 30_000):
+        with engine.begin() as connection:
+            queue.on(connection).claim("a")
+            stepped = rival.start(Worker(other, lambda payload: None).step)
+        assert stepped.result(30)
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)

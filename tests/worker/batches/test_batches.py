@@ -13,6 +13,7 @@ from copy import copy
 from dataclasses import dataclass
 from datetime import date
 from typing import Annotated
+from unittest import mock
 
 import pytest
 import sqlalchemy as sa
@@ -869,15 +870,16 @@ def test_4_43_only_a_limit_that_is_reached_is_blamed_for_small_calls(live_queue,
     """New tasks were due before the last claim, which is how a sender's late commit looks to the worker."""
 
     def send_next(numbers):
-        live_queue.send_all([double.using(tenant="a").message([number + 1]) for number in numbers if number < 10])
+        live_queue.send_all([double.using(tenant="a").message([number + 1]) for number in numbers if number < 15])
         with live_queue.engine.begin() as connection:
             connection.exec_driver_sql("UPDATE tasks SET available_at = available_at - 60 WHERE state = 'pending'")
 
     double = doubling(way, [], send_next, batch=20)
     live_queue.limit("default", per_tenant=per_tenant)
     live_queue.send_all([double.using(tenant="a").message([0])] * 4)
-    run_claimable(live_queue, way.app)
-    assert caplog.text.count(f"per_tenant={per_tenant}") == warnings
+    with mock.patch.object(type(live_queue), "queues", autospec=True, side_effect=type(live_queue).queues) as reads:
+        run_claimable(live_queue, way.app)
+    assert (caplog.text.count(f"per_tenant={per_tenant}"), reads.call_count) == (warnings, 1)
 
 
 @plain

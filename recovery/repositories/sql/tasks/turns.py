@@ -52,7 +52,6 @@ class PriorityRow(Row):
     """A priority that has claimable tasks."""
 
     priority: int
-    oldest_at: float
     # Whether a task in the delayed group has become claimable.
     has_ended_delay: bool
     # Whether the oldest task is missing from the index.
@@ -72,14 +71,11 @@ class TurnSql(Sql):
         super().__init__(unit)
         self._limit = limit
         self._usage = usage
-        self.oldest_at: dict[int, float] = {}
-        """For each priority that `lock_next` has visited, since when its oldest task has been claimable."""
 
     def lock_next(self, count: int, *, with_isolated: bool) -> list[SearchRow]:
         """Lock up to `count` tasks, and return them in the order of their turns. Lock the queue's limits first."""
         rows: list[SearchRow] = []
         for level in self._priorities():
-            self.oldest_at[level.priority] = level.oldest_at
             parameters = self._parameters(level.priority)
             if level.has_ended_delay:
                 self.execute(_end_delays(self.tables), **parameters)
@@ -193,7 +189,6 @@ def _priorities(tables: Tables) -> sa.Executable:
     delayed = _claimable_in(tasks, priority, DELAYED_GROUP).limit(ONE)
     return sa.select(
         priority.label("priority"),
-        oldest.with_only_columns(tasks.c.available_at).scalar_subquery().label("oldest_at"),
         delayed.scalar_subquery().is_not(None).label("has_ended_delay"),
         oldest.with_only_columns(tasks.c.seen_available_at).scalar_subquery().is_(None).label("has_unindexed"),
     ).where(is_unpaused(tables, QUEUE), newest.scalar_subquery().is_not(None))
