@@ -15,6 +15,7 @@ from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.queue_limits import QueueLimit
 from recovery.model.validation import is_text_key
+from recovery.operations.growth import STEP_SECONDS
 from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
 from recovery.repositories.sql.tasks.turns import held_back_tenants
@@ -61,7 +62,7 @@ def _limits(unit: Unit) -> dict[str, QueueLimit]:
     """Return the limits of each queue that has any, with the reason if they keep its waiting tasks from starting."""
     limits = LimitSql(unit).all()
     for queue, limit in limits.items():
-        if limit.per_tenant and limit.reason is None and held_back_tenants(unit, queue):
+        if limit.per_tenant and limit.reason is None and held_back_tenants(unit, queue, STEP_SECONDS):
             limits[queue] = replace(limit, reason=f"their tenants are limited to {limit.per_tenant} at a time")
     return limits
 

@@ -52,7 +52,7 @@ class Backlog(NamedTuple):
     first_deadline: float = math.inf
     """The lowest number and the earliest deadline among its blocked tasks."""
     tenants: Sequence[str | None] = ()
-    """The tenants at their limit, if all claimable tasks are theirs. Other tenants' starts do not shorten the wait."""
+    """The tenants at their limit, if the backlog is theirs. Other tenants' starts do not shorten the wait."""
 
 
 class BacklogSql(Sql):
@@ -88,7 +88,7 @@ class BacklogSql(Sql):
         if status.queue not in self._by_queue:
             whole, *keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
-                whole = whole._replace(tenants=held_back_tenants(self.unit, status.queue))
+                whole = whole._replace(tenants=held_back_tenants(self.unit, status.queue, STEP_SECONDS))
             self._by_queue[status.queue] = [whole, *keys]
         return self._by_queue[status.queue]
 
@@ -197,7 +197,7 @@ class BacklogSql(Sql):
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
         # The tasks that have started most recently are those just before the first one that still waits.
-        tops = [first_waiting - 1] if backlog.key is not None or backlog.tenants else [last_number, first_waiting - 1]
+        tops = [first_waiting - 1] if backlog.key is not None else [last_number, first_waiting - 1]
         share = backlog.size / (last_number - first_waiting + 1)
         samples = self._workload.samples_from(tops, self._workload.exact_count(share))
         exact_ages = []

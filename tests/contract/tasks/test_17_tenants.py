@@ -261,15 +261,18 @@ def test_17_11_tasks_of_an_earlier_release_run_once_they_are_the_oldest(queue, e
     assert {task.tenant for task in queue.tasks(limit=1_000)} == {"a", None}
 
 
-def test_17_8_a_tenants_limit_is_named_as_the_reason(queue):
+def test_17_8_a_tenants_limit_is_named_as_the_reason(queue, clock):
     queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 2, 0)])
     waiting = send(queue, "aaa")[-1]
     assert queue.queues()[0].limit.reason is None
-    claim_all(queue)
-    assert queue.queues()[0].limit.reason == "their tenants are limited to 2 at a time"
+    claims = claim_all(queue)
     (other,) = send(queue, "b")
+    assert queue.queues()[0].limit.reason == "their tenants are limited to 2 at a time"
     assert queue.explain(waiting).next.endswith("but its tenant is limited to 2 at a time")
     assert queue.explain(other).next.endswith("but 2 of 2 slots are busy")
+    for _ in range(3):
+        clock.advance(5)
+        claims = [queue.renew(claim) for claim in claims]
     assert queue.queues()[0].limit.reason is None  # A higher limit would only take slots from the other tenant.
 
 
@@ -281,12 +284,26 @@ def test_17_8_a_flood_is_forecast_by_its_own_tenants_starts(queue, clock):
         claims = claim_all(queue)
         clock.advance(5)
         queue.finish_batch([(claim, None) for claim in claims])
+    send(queue, "bb", reply_to=None)
     claim_all(queue)
+    send(queue, "c", reply_to=None)  # Neither a tenant that is at its limit nor one that has just sent has a backlog.
     queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 30, 0)])
     overview = queue.overview()
     (concern,) = overview.attention
     assert (concern.kind, concern.count) == ("will_expire", pytest.approx(250 - 112, rel=0.2))
     assert overview.backlogs[0].seconds == pytest.approx(625, rel=0.2)
+
+
+def test_17_8_several_floods_that_have_time_enough_need_no_attention(queue, clock):
+    for tenant in "abc":
+        send(queue, tenant * 150, expires_in=450, reply_to=None)
+    for _ in range(24):
+        claims = claim_all(queue)
+        clock.advance(5)
+        queue.finish_batch([(claim, None) for claim in claims])
+    claim_all(queue)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 30, 0)])
+    assert queue.overview().attention == ()
 
 
 def test_17_8_a_tenants_backlog_gets_no_advice_to_add_workers(queue, clock):

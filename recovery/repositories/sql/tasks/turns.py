@@ -95,9 +95,18 @@ class TurnSql(Sql):
             for level in self._priorities()
         )
 
-    def is_held_back(self) -> bool:
-        """Return whether tasks are claimable, but only those of tenants that are at their limit. This only reads."""
-        return bool(self._priorities()) and not self.has_turn()
+    def held_back_tenants(self, seconds: float) -> list[str | None]:
+        """See the function `held_back_tenants`."""
+        held_back: list[str | None] = []
+        for level in self._priorities():
+            if self._waiting(level.priority, self._next_tenants(level.priority, REGROUPED_MAX), seconds):
+                return []
+            held_back += self._waiting(level.priority, self._usage.full_tenants(), 0.0)
+        return held_back
+
+    def _waiting(self, priority: int, tenants: list[str | None], seconds: float) -> list[str | None]:
+        parameters = self._parameters(priority) | {"groups": _groups(tenants), "seconds": seconds}
+        return [row.tenant for row in self.fetch(TenantRow, _waiting_tenants(self.tables), **parameters)]
 
     def _priorities(self) -> list[PriorityRow]:
         rows = self.fetch(PriorityRow, _priorities(self.tables), of_queue=self._limit.queue)
@@ -141,14 +150,13 @@ def has_turn(unit: Unit, limit: LimitRow) -> bool:
     return TurnSql(unit, limit, LimitSql(unit).tenant_usage(limit)).has_turn()
 
 
-def held_back_tenants(unit: Unit, queue: str) -> list[str | None]:
-    """Return the tenants that are at their limit, if that is the only reason why a queue's tasks wait."""
+def held_back_tenants(unit: Unit, queue: str, seconds: float) -> list[str | None]:
+    """Return the tenants whose tasks wait for their limit, unless another tenant's task has waited for `seconds`."""
     limits = LimitSql(unit)
     row = limits.of_queues([queue]).get(queue)
     if row is None or not row.per_tenant:
         return []
-    usage = limits.tenant_usage(row)
-    return usage.full_tenants() if TurnSql(unit, row, usage).is_held_back() else []
+    return TurnSql(unit, row, limits.tenant_usage(row)).held_back_tenants(seconds)
 
 
 def _group_of(tenant: str | None) -> str:
@@ -228,8 +236,20 @@ def _next_tenants(tables: Tables) -> sa.Executable:
     # UNION stops when a group repeats. Both databases compute only as many rows as the outer query reads.
     groups = groups.union(sa.select(following(groups.c.name)).select_from(groups))
     is_wanted = groups.c.name.is_not(None) & groups.c.name.not_in(sa.select(_listed_groups().c.value))
-    tenant = sa.func.substr(groups.c.name, sa.literal_column(str(len(TENANT_GROUP) + 1)))
-    return sa.select(tenant.label("tenant")).where(is_wanted).limit(LIMIT)
+    return sa.select(_tenant_of(groups.c.name)).where(is_wanted).limit(LIMIT)
+
+
+@cache
+def _waiting_tenants(tables: Tables) -> sa.Executable:
+    """Build the query for those tenants in `:groups` that have had a claimable task for `:seconds`."""
+    tasks: Any = tables.tasks.alias("t")
+    group = _listed_groups().c.value
+    since = _claimable_in(tasks, PRIORITY, group).with_only_columns(tasks.c.available_at).limit(ONE).scalar_subquery()
+    return sa.select(_tenant_of(group)).where(since <= NOW_ONCE - sa.bindparam("seconds", type_=sa.Double))
+
+
+def _tenant_of(group: Any) -> sa.Label[str]:
+    return sa.func.substr(group, sa.literal_column(str(len(TENANT_GROUP) + 1))).label("tenant")
 
 
 @cache
