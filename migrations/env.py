@@ -67,7 +67,7 @@ def downgrade(migration: MigrationContext, connection: sa.Connection | None) -> 
 
 def is_compared(_object: Any, name: str | None, kind: str, *_: Any) -> bool:
     """Leave out an application's tables, and the indexes on expressions, which Alembic cannot compare."""
-    on_expressions = (f"ix_{tables.tasks.name}_overdue", f"ix_{tables.tasks.name}_unusual_ends")
+    on_expressions = [f"ix_{tables.tasks.name}_{index}" for index in ("overdue", "unusual_ends", "turns")]
     return name in metadata.tables if kind == "table" else name not in on_expressions
 
 

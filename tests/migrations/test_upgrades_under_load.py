@@ -12,10 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+import sqlalchemy as sa
 
 from recovery import Busy, alembic_upgrade, migrate
-from recovery.storage.migrate import migration_sql
-from recovery.storage.schema import VERSION
+from recovery.storage.migrate import _upgrade_to, migration_sql, upgrade
+from recovery.storage.schema import VERSION, tables
 from tests.migrations import samples
 from tests.migrations.engines import in_revision, plain_engine
 from tests.migrations.locks import wait_for_waiters
@@ -96,7 +97,10 @@ def test_9_1_a_new_index_does_not_wait_for_a_backup(empty_url):
     create(empty_url, "0024")
     with psycopg.connect(empty_url) as backup:
         backup.execute("SELECT FROM inbox, tasks, outbox, journal, recovery_version")
-        assert migrate(empty_url) == VERSION
+        upgrade(
+            sa.make_url(empty_url).set(drivername="postgresql+psycopg"), tables(), _upgrade_to("0025", tables(), str)
+        )
+        assert backup.execute("SELECT version_num FROM recovery_version").fetchone() == ("0025",)
 
 
 @pytest.mark.slow

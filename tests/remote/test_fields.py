@@ -19,6 +19,7 @@ SAMPLES = {
     "run_at": 1500.0,
     "deadline": 5000.0,
     "if_open": "skip",
+    "tenant": "acme",
 }
 SAMPLES["carried"] = {"request_id": "r-1"}
 """A value for each option that does not take just any text or small number."""

@@ -29,7 +29,7 @@ def test_2_19_a_tenant_is_a_text_a_number_or_a_uuid(shop):
     shop.send_all([Message("default", {}, tenant=-7)])
     shop.send(Message("default", {}, tenant="a"), tenant="")
     assert tenants(shop) == ["acme", "0", str(ID), None, None, "-7", None]
-    assert [claim.tenant for claim in shop.claim_batch("w", 9)] == tenants(shop)
+    assert [shop.claim("w").tenant for _ in range(7)] == tenants(shop)
     assert (tenants(shop, tenant=0), tenants(shop, tenant=ID), shop.count_tasks(tenant="acme")) == (["0"], [str(ID)], 1)
 
 

@@ -5,7 +5,9 @@ import sys
 
 import pytest
 
-from recovery import Queue, move
+from recovery import Queue, SchemaMismatch, migrate, move
+from recovery.compat.releases import RELEASES
+from recovery.storage.migrate import downgrade
 from tests.plugins.commands import unpack_release
 from tests.storage.moves.stops import stop_at
 
@@ -69,7 +71,9 @@ def test_9_26_an_overtaken_run_does_not_mark_the_finished_target(database_url, t
 
 
 @pytest.mark.parametrize("begun_by", ["this release", "0.8.0"])
-def test_9_26_each_release_finishes_the_move_of_the_other(database_url, target_url, tmp_path, begun_by):
+def test_9_26_a_move_is_finished_by_a_release_with_its_revision(database_url, target_url, tmp_path, begun_by):
+    """A release with other tables refuses, and does no harm."""
+
     def move_with_0_8_0(until):
         return subprocess.call([sys.executable, "-c", MOVE_UNTIL, database_url, target_url, until], cwd=tmp_path)
 
@@ -77,12 +81,17 @@ def test_9_26_each_release_finishes_the_move_of_the_other(database_url, target_u
     with Queue.open(database_url, principal="me") as source:
         source.send("default", {"order": 7})
     if begun_by == "0.8.0":
+        downgrade(database_url, RELEASES["0.8.0"].revision)
         assert move_with_0_8_0(until="Finishing") == 9
-    interrupt_move(database_url, target_url)
-    assert "unfinished" in errors_of(target_url)[0]
-    if begun_by == "0.8.0":
-        assert not move(database_url, target_url).was_done
-    assert move_with_0_8_0(until="the end") == 0
+        with pytest.raises(SchemaMismatch):
+            move(database_url, target_url)
+        assert move_with_0_8_0(until="the end") == 0
+        migrate(target_url)
+    else:
+        interrupt_move(database_url, target_url)
+        assert move_with_0_8_0(until="the end") == 1
+        assert "unfinished" in errors_of(target_url)[0]
+        move(database_url, target_url)
     assert errors_of(target_url) == []
     with Queue.open(target_url) as target:
         assert target.claim("worker").payload == {"order": 7}
