@@ -93,8 +93,10 @@ def test_9_1_tables_that_no_revision_changes_stay_free(empty_url):
 
 
 @pytest.mark.slow
-def test_9_1_a_new_index_does_not_wait_for_a_backup(empty_url):
+def test_9_1_a_new_index_does_not_wait_for_a_backup(empty_url, monkeypatch):
+    """Revision 0025 only adds an index. A new column, as in later ones, has to wait."""
     create(empty_url, "0024")
+    monkeypatch.setattr("recovery.storage.upgrades.revisions.VERSION", "0025")
     with psycopg.connect(empty_url) as backup:
         backup.execute("SELECT FROM inbox, tasks, outbox, journal, recovery_version")
         upgrade(

@@ -31,14 +31,16 @@ def test_17_2_a_claim_counts_the_one_that_it_has_waited_for(queue, other, race, 
 
 
 @only_postgresql
-def test_17_10_a_worker_waits_for_the_limits_if_a_task_may_start(queue, other, rival, engine):
+@pytest.mark.parametrize(("tenants", "waits"), [("ab", True), ("aa", False)])
+def test_17_10_an_idle_worker_waits_for_the_limits_only_if_a_place_is_left(queue, other, rival, engine, tenants, waits):
     queue.limit("default", per_tenant=1)
-    queue.send_all([Message("default", {}, tenant=tenant) for tenant in "ab"])
+    queue.send_all([Message("default", {}, tenant=tenant) for tenant in tenants])
     with mock.patch("recovery.repositories.sql.limits.start_limits.WAIT_MS", 30_000):
         with engine.begin() as connection:
             queue.on(connection).claim("a")
             stepped = rival.start(Worker(other, lambda payload: None).step)
-        assert stepped.result(30)
+            assert stepped.done() != waits
+        assert stepped.result(30) == waits
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)

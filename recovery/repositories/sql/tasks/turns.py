@@ -88,12 +88,13 @@ class TurnSql(Sql):
                 break
         return rows
 
-    def has_turn(self) -> bool:
-        """Return whether a claim may find a task whose tenant is below its limit. This only reads."""
-        return any(
-            level.has_ended_delay or level.has_unindexed or self._next_tenants(level.priority, 1)
-            for level in self._priorities()
-        )
+    def free_places(self) -> int:
+        """See the function `free_places`."""
+        levels = self._priorities()
+        if any(level.has_ended_delay or level.has_unindexed for level in levels):
+            return REGROUPED_MAX  # Their tenants are unknown until a claim has put them into their groups.
+        tenants = {tenant for level in levels for tenant in self._next_tenants(level.priority, 2)}
+        return sum(map(self._usage.starts, tenants))
 
     def held_back_tenants(self, seconds: float) -> list[str | None]:
         """See the function `held_back_tenants`."""
@@ -145,9 +146,9 @@ class TurnSql(Sql):
         return {"of_queue": self._limit.queue, "of_priority": priority}
 
 
-def has_turn(unit: Unit, limit: LimitRow) -> bool:
-    """Return whether a claim may find a task in a queue with a `per_tenant` limit. This only reads."""
-    return TurnSql(unit, limit, LimitSql(unit).tenant_usage(limit)).has_turn()
+def free_places(unit: Unit, limit: LimitRow) -> int:
+    """Return whether the tenants that have tasks may start none, one or more of them. This only reads."""
+    return TurnSql(unit, limit, LimitSql(unit).tenant_usage(limit)).free_places()
 
 
 def held_back_tenants(unit: Unit, queue: str, seconds: float) -> list[str | None]:
