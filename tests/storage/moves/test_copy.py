@@ -318,3 +318,12 @@ def test_9_25_the_settings_of_the_source_do_not_round_times(database_url, target
     execute(database_url, f"ALTER DATABASE {sa.make_url(database_url).database} SET extra_float_digits = -3")
     move(database_url, target_url)
     assert rows_of(target_url) == before
+
+
+def test_9_25_tenants_and_their_limit_move_too(database_url, target_url):
+    with Queue.open(database_url, principal="shop") as source:
+        source.limit("default", per_tenant=1)
+        source.send_all([Message("default", {}, tenant=tenant) for tenant in "aab"])
+    move(database_url, target_url)
+    with Queue.open(target_url) as target:
+        assert [claim.tenant for claim in target.claim_batch("worker", 10)] == ["a", "b"]

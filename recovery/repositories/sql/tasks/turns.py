@@ -89,7 +89,7 @@ class TurnSql(Sql):
         return rows
 
     def free_places(self) -> int:
-        """See the function `free_places`."""
+        """Return how many starts the next two tenants have left, which tells none, one and several apart."""
         levels = self._priorities()
         if any(level.has_ended_delay or level.has_unindexed for level in levels):
             return REGROUPED_MAX  # Their tenants are unknown until a claim has put them into their groups.
@@ -97,7 +97,7 @@ class TurnSql(Sql):
         return sum(map(self._usage.starts, tenants))
 
     def held_back_tenants(self, seconds: float) -> list[str | None]:
-        """See the function `held_back_tenants`."""
+        """Return the tenants that wait for their limit, or none if another tenant has waited for `seconds`."""
         held_back: list[str | None] = []
         for level in self._priorities():
             if self._waiting(level.priority, self._next_tenants(level.priority, REGROUPED_MAX), seconds):
@@ -147,7 +147,7 @@ class TurnSql(Sql):
 
 
 def free_places(unit: Unit, limit: LimitRow) -> int:
-    """Return whether the tenants that have tasks may start none, one or more of them. This only reads."""
+    """Return 0 or 1 if a `per_tenant` limit leaves room for only that many tasks, or else more. This only reads."""
     return TurnSql(unit, limit, LimitSql(unit).tenant_usage(limit)).free_places()
 
 
