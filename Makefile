@@ -79,7 +79,7 @@ test: setup ## run every clause and the races on SQLite and PostgreSQL
 CORE := tests/repositories/callers/test_repositories.py tests/contract/tasks/test_3_claiming.py \
   tests/repositories/races tests/migrations
 
-test-core: setup ## run the repositories, their races and the migrations, in about a minute
+test-core: setup ## run the repositories, their races and the migrations, in two minutes
 	$(PYTEST) -n 4 -m "not slow and not release" $(CORE) $(TESTS)
 
 test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs
