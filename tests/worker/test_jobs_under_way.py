@@ -1,5 +1,7 @@
 """A job that runs in chunks can be watched, and a slip does not spoil it (clauses 4.44, 4.45 and 8.15)."""
 
+import asyncio
+import gc
 import math
 from dataclasses import asdict, dataclass
 from decimal import Decimal
@@ -152,21 +154,22 @@ def test_4_45_a_dropped_next_chunk_causes_a_warning(queue, caplog, way, use, war
 
 
 @on_sqlite
-@pytest.mark.parametrize(("returns", "warnings"), [(False, 1), (True, 0)])
-def test_4_45_so_does_one_that_was_awaited(queue, caplog, returns, warnings):
+def test_4_45_a_direct_call_of_an_async_function_can_be_cancelled_before_it_starts(queue, recwarn):
     app = App()
 
     @app.task
-    async def job(after: int = 0):
-        return None if after else NextChunk(after=1)
+    async def lookup():
+        return 1
 
     @app.task
-    async def caller(after: int = 0):
-        result = await job(after)
-        return result if returns else None
+    async def caller():
+        call = asyncio.create_task(lookup())
+        call.cancel()
+        await asyncio.wait([call])
 
     assert run_request(queue, app, queue.send(caller.message()).task_id).state == "done"
-    assert caplog.text.count("directly") == warnings
+    gc.collect()
+    assert [str(warning.message) for warning in recwarn if "never awaited" in str(warning.message)] == []
 
 
 @pytest.mark.parametrize("first", ["x" * 60_000, ""], ids=["in total", "at once"])
