@@ -9,10 +9,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any, Final, TypeAlias
 
 from recovery.model.exchange import Update
+from recovery.model.messages import Claim
 from recovery.model.workflows.steps import Note
 
 Shape: TypeAlias = Mapping[str, "Shape | None"]
@@ -114,6 +115,13 @@ def without_carried(body: Any) -> Any:
         return body
     nested = {name: without_carried(body[name]) for name in body.keys() & {"then", "updates", "step", "messages"}}
     return {name: item for name, item in body.items() if name != "carried"} | nested
+
+
+def saved_claim(claim: Claim) -> str:
+    """Return a claim as JSON for an agent's MCP server, which may be of a release that would fail on its tenant."""
+    fields = asdict(claim)
+    del fields["tenant"]  # A child takes its tenant from the parent's row.
+    return json.dumps(fields)
 
 
 def without_step_marks(update: Update) -> Update:
