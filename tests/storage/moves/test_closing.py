@@ -5,7 +5,7 @@ import itertools
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -93,6 +93,22 @@ def test_9_27_every_write_fails_and_reading_works(source, database_url, target_u
         ]
     assert (finding.severity, sa.make_url(target_url).database in finding.sentence) == ("error", True)
     assert rows_of(database_url) == rows_of(target_url)
+
+
+@pytest.mark.slow
+def test_9_27_a_source_that_0_9_0_has_closed_is_upgraded_and_stays_closed(empty_url, target_url, tmp_path, caplog):
+    unpack_release("0.9.0", tmp_path)
+    with closing(Command(tmp_path, empty_url)) as old:
+        for arguments in (["migrate"], ["send", "--as", "me", "hello"], ["move", "--to", target_url]):
+            assert old.end(old.start(*arguments)).code == 0
+        assert migrate(empty_url) == recovery.storage.schema.VERSION
+        assert "This queue was closed" in caplog.text
+        assert not accepts_work(empty_url)
+        with Queue.open(empty_url) as source:
+            assert [task.payload for task in source.tasks()] == [{"prompt": "hello"}]
+            assert "--undo" in repr(source.doctor())
+        assert old.end(old.start("move", "--undo")).code == 0
+    assert accepts_work(empty_url)
 
 
 @pytest.mark.slow

@@ -71,8 +71,8 @@ def test_9_26_an_overtaken_run_does_not_mark_the_finished_target(database_url, t
 
 
 @pytest.mark.parametrize("begun_by", ["this release", "0.8.0"])
-def test_9_26_a_move_is_finished_by_a_release_with_its_revision(database_url, target_url, tmp_path, begun_by):
-    """A release with other tables refuses, and does no harm."""
+def test_9_26_this_release_finishes_a_move_that_any_release_has_begun(database_url, target_url, tmp_path, begun_by):
+    """A release that needs other tables refuses, and does no harm."""
 
     def move_with_0_8_0(until):
         return subprocess.call([sys.executable, "-c", MOVE_UNTIL, database_url, target_url, until], cwd=tmp_path)
@@ -85,8 +85,9 @@ def test_9_26_a_move_is_finished_by_a_release_with_its_revision(database_url, ta
         assert move_with_0_8_0(until="Finishing") == 9
         with pytest.raises(SchemaMismatch):
             move(database_url, target_url)
-        assert move_with_0_8_0(until="the end") == 0
         migrate(target_url)
+        migrate(database_url)
+        assert not move(database_url, target_url).was_done
     else:
         interrupt_move(database_url, target_url)
         assert move_with_0_8_0(until="the end") == 1
