@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qs
 
 import sqlalchemy as sa
@@ -16,6 +17,7 @@ from recovery.remote.bodies import claim_body
 from recovery.remote.protocol import CARRIED_VALUES, REPORTED_SETTINGS, STRICT_FIELDS
 from recovery.storage.settings import Settings
 
+T = TypeVar("T")
 WORKER_BYTES: Final = 60
 """The maximum length of a worker's name in bytes. It leaves room for the principal, which the service prepends."""
 
@@ -90,8 +92,22 @@ class RemoteService:
         Before returning False, this asks the service again, in case it has been upgraded.
         """
         if self.protocol < protocol:
-            self.protocol = self.call("GET", "/token").get("protocol", 1)
+            self._read_protocol()
         return self.protocol >= protocol
+
+    def despite_rollback(self, request: Callable[[], T]) -> T:
+        """Call a function that builds and sends a request. Repeat it if an older service has taken over and refused."""
+        protocol = self.protocol
+        try:
+            return request()
+        except InvalidEnvelope:
+            self._read_protocol()
+            if self.protocol >= protocol:
+                raise
+        return request()
+
+    def _read_protocol(self) -> None:
+        self.protocol = self.call("GET", "/token").get("protocol", 1)
 
     def require(self, protocol: int, feature: str, *, field: str | None = None) -> None:
         """Raise an error if the service's protocol version is too old for a feature."""

@@ -1,9 +1,12 @@
 """Release 0.9.0 and today's code share workflows whose steps leave uncommitted changes (clause 11.37)."""
 
 import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session
 
 from recovery import Queue
-from tests.plugins.commands import Command, unpack_release
+from recovery.worker import Worker
+from tests.plugins.commands import Command, unpack_release, wait_for
 from tests.plugins.databases import only_sqlite
 from tests.plugins.service import Api
 
@@ -69,3 +72,31 @@ def test_11_37_with_a_service_of_0_9_0_there_is_only_the_warning(queue, old, com
     command.url = Api(old).url
     assert "left uncommitted changes" in command.run(*WORK, "--drain").err
     assert [task.state for task in queue.tasks()] == ["done", "done"]
+
+
+@only_sqlite
+@pytest.mark.parametrize("moment", ["before the step", "before its commit"])
+def test_6_11_a_running_worker_goes_on_after_the_service_is_rolled_back(queue, old, command, monkeypatch, moment):
+    api = Api(command)
+
+    def roll_back_if(is_due):
+        if is_due and not rollbacks:
+            api.kill()
+            rollbacks.append(old.start("serve", "--port", api.port))
+            wait_for(api.listens)
+
+    def handler(payload, task):
+        with Session(sa.create_engine("sqlite://")) as session:
+            session.execute(sa.text("CREATE TABLE credits (cents)"))
+            roll_back_if(moment == "before the step")
+            task.once(lambda: session.execute(sa.text("INSERT INTO credits VALUES (7)")).rowcount)
+            roll_back_if(True)
+            session.commit()
+        task.sleep(0)
+
+    rollbacks = []
+    task_id = queue.send("default", {}).task_id
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("shop", works_on=["default"]))
+    with Queue.open(api.url) as remote:
+        Worker(remote, handler).run(drain=True)
+    assert queue.task(task_id).state == "done"

@@ -52,7 +52,7 @@ def test_a_program_sends_and_waits_while_the_worker_is_killed(command):
                 os.kill(pid, signal.SIGKILL)
         wait_for((command.folder / "started").exists)
         (command.folder / "go").touch()
-        wait_for(api._listens)
+        wait_for(api.listens)
         status, task = api.call("GET", f"/v1/tasks/{sent['task']}?wait=30", token=token)
         assert (status, task["state"], task["attempts"]) == (200, "done", 2)
         assert queue.task(sent["task"]).sender == "shop"

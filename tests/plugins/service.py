@@ -25,14 +25,14 @@ class Api:
     def start(self):
         """Start it, perhaps again."""
         self.process = self._start()
-        wait_for(self._listens)
+        wait_for(self.listens)
 
     def kill(self):
         """Kill all its processes, and wait for their end."""
         self.process.kill()
         wait_for(lambda: not living(f"--port\0{self.port}\0"))
 
-    def _listens(self):
+    def listens(self):
         with suppress(ConnectionError):
             return self.call("GET", "/openapi.json")[0] == 200
 
