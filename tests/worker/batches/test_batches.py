@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date
 from typing import Annotated
 from unittest import mock
@@ -20,6 +20,7 @@ import sqlalchemy as sa
 
 from recovery import (
     App,
+    Backoff,
     Later,
     Message,
     Misconfigured,
@@ -754,23 +755,40 @@ def test_4_41_only_the_tasks_whose_items_a_dict_lacks_run_again_and_that_costs_n
     assert (column(queue, "state"), column(queue, "attempts")) == (["done"] * 6 + ["failed", "done"], [1] * 8)
 
 
+def test_4_41_a_backoff_need_not_be_hashable(queue):
+    @dataclass(frozen=True)
+    class Listed(Backoff):
+        delays: list[int] = field(default_factory=list)
+
+    app = App()
+    double = app.task(lambda numbers: [2 * n for n in numbers], name="double", batch=10, backoff=Listed(1))
+    send_each(queue, double, range(3))
+    run_claimable(queue, app)
+    assert column(queue, "state") == ["done"] * 3
+
+
 @plain
-def test_4_46_deleted_rows_are_no_outage_although_a_call_with_only_those_raises(queue, way, caplog):
-    @way.task(batch=32)
+def test_4_46_an_outage_that_follows_a_partial_answer_ends_the_splitting(queue, way, caplog):
+    calls = []
+
+    @way.task(batch=100)
     def embed(numbers: list[int]):
-        return {max(number for number in numbers if number == 0): "embedded"}
+        calls.append(numbers)
+        if len(calls) > 1:
+            raise ConnectionError
+        return dict.fromkeys(numbers[:10], "embedded")
 
     def report(outcome):
         outcomes.append(outcome)
-        if len(outcomes) == 32:
+        if len(outcomes) == 100:
             worker.stop()
 
     outcomes = []
-    send_each(queue, embed, range(32))
+    send_each(queue, embed, range(100))
     worker = Worker(queue, way.app, report=report)
     worker.run()
-    assert column(queue, "attempts") == [1] * 32
-    assert "Calls keep failing" not in caplog.text
+    assert len(calls) < 30
+    assert "Calls keep failing" in caplog.text
 
 
 @pytest.mark.parametrize(("event", "state"), [("cancel", "cancelled"), ("stop", "pending")])
