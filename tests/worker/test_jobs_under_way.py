@@ -5,6 +5,7 @@ import gc
 import math
 from dataclasses import asdict, dataclass
 from decimal import Decimal
+from typing import Annotated
 
 import pydantic
 import pytest
@@ -194,6 +195,20 @@ def test_4_20_a_huge_argument_is_refused_before_it_is_converted(name, check_argu
     for value in (HUGE[name](), Report(HUGE[name]())):
         with pytest.raises(InvalidEnvelope, match="The argument rows of load must have at most 100000 values"):
             function.message(value)
+
+
+@on_sqlite
+def test_4_20_a_serializer_may_make_a_huge_value_small(queue):
+    validator = pydantic.PlainValidator(lambda ids: ids if isinstance(ids, range) else range(*ids))
+    ids_type = Annotated[range, validator, pydantic.PlainSerializer(lambda ids: [ids.start, ids.stop])]
+    app = App()
+
+    @app.task
+    def first_half(ids: list[ids_type]) -> ids_type:
+        return ids[0][: len(ids[0]) // 2]
+
+    task = run_request(queue, app, queue.send(first_half.message([range(1_000_000)])).task_id)
+    assert task.result == [0, 500_000]
 
 
 @on_sqlite

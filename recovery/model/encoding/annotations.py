@@ -97,6 +97,12 @@ class Reader:
             return value
 
 
+def has_serializer(annotation: Any) -> bool:
+    """Return whether an annotation names a pydantic serializer, which can make a large value small."""
+    is_serializer = type(annotation).__module__ == "pydantic.functional_serializers"
+    return is_serializer or any(map(has_serializer, get_args(annotation)))
+
+
 def _is_unknown_part(rule: str, value: Any) -> bool:
     """Return whether pydantic rejected an unknown field or enum member, which suggests a sender with newer code."""
     return rule in ("extra_forbidden", "unexpected_keyword_argument") or (rule == "enum" and value is not None)
