@@ -13,6 +13,7 @@ ratio of 2 means that a row has half that speed.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
 from importlib.util import find_spec
@@ -20,6 +21,7 @@ from importlib.util import find_spec
 from ..harness.databases import Database
 from ..harness.measure import Point, Sizes, say
 from ..peers import queues
+from ..peers.driver import connect_asyncpg
 from ..peers.queues import Row, in_order, measure, with_ratios
 from .example import round_trips
 
@@ -60,10 +62,28 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         if missing := [name for name in LIBRARIES[handler] if find_spec(name) is None]:
             say(f"The handler with an {handler} is left out. To measure it: pip install {' '.join(missing)}")
             continue
+        if "asyncpg" in LIBRARIES[handler] and (refusal := _refusal_of_asyncpg(database)):
+            say(f"The handler with an {handler} is left out, because asyncpg cannot use this URL: {refusal}")
+            continue
         for rows in groups:
             say(f"{database.name}, {handler}, slots: {rows[0].facts['slots']}")
             points = in_order(rows, sizes, lambda row: _measure_row(row, database, sizes))
             yield from with_ratios(points, "tasks_per_second")
+
+
+def _refusal_of_asyncpg(database: Database) -> str | None:
+    """Return why asyncpg cannot connect, if so. It does not know all of libpq's parameters."""
+
+    async def connect(url: str) -> None:
+        connection = await connect_asyncpg(url)
+        await connection.close()
+
+    with database.new_database() as url:
+        try:
+            asyncio.run(connect(url))
+        except Exception as error:  # noqa: BLE001 - it raises errors of its own, of Python and of the system
+            return type(error).__name__ if isinstance(error, ValueError) else str(error)  # That one may quote the URL.
+    return None
 
 
 def _measure_row(row: Row, database: Database, sizes: Sizes) -> list[Point]:
