@@ -175,6 +175,7 @@ class _Move:
                 f"The queue was already moved to {departure.target}, but is no longer there. Nothing was changed. To "
                 f"go back to its state at the time of the move, run: {undo}"
             )
+        self.source.read(lambda connection: check_schema(connection, self.source.tables))
 
     def _prepare_target(self) -> None:
         source = self.source

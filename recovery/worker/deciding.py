@@ -74,7 +74,10 @@ class Decider:
         else:
             ending, error = self._decide_single(attempt, result, raised)
         if raised is not None and attempt.interruption is None and not isinstance(raised, NotForAll):
-            ending.may_be_outage = endings.may_be_outage(raised, attempt.callee.permanent)
+            # The provider has just answered the call that left these tasks out.
+            ending.may_be_outage = not attempt.members[0].was_left_out and endings.may_be_outage(
+                raised, attempt.callee.permanent
+            )
             ending.error_kind = kind_of_error(raised)
             if ending.may_be_outage and ending.error_kind in attempt.excused_errors and ending.update:
                 ending.update = endings.uncounted(replace(ending.update, delay=TRIAL_SECONDS))

@@ -11,8 +11,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
@@ -130,14 +129,6 @@ def reopen(connection: sa.Connection, tables: Tables) -> None:
                 connection.exec_driver_sql(f"DROP TRIGGER IF EXISTS moved_{verb}_{table.name}")
     else:
         connection.exec_driver_sql(drop_function(tables))
-
-
-@contextmanager
-def reopened(connection: sa.Connection, tables: Tables, departure: Departure) -> Iterator[None]:
-    """Let the block write to closed tables, and close them again in the same transaction. Roll back if it raises."""
-    reopen(connection, tables)
-    yield
-    close(connection, tables, departure)
 
 
 def drop_function(tables: Tables) -> str:

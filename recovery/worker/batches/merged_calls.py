@@ -76,6 +76,7 @@ class MergedCall(Attempt):
                 failed[member] = errors[0]
                 results.append(ending_of(member, errors[0]))
             elif lacks_items(part):
+                member.notice_missing_result()
                 self._unanswered.append(member)
                 results.append(endings.released(member.claim))  # This only fills its place in the list.
             else:
