@@ -5,7 +5,7 @@ import gc
 import math
 from dataclasses import asdict, dataclass
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, NewType
 
 import pydantic
 import pytest
@@ -200,7 +200,7 @@ def test_4_20_a_huge_argument_is_refused_before_it_is_converted(name, check_argu
 @on_sqlite
 def test_4_20_a_serializer_may_make_a_huge_value_small(queue):
     validator = pydantic.PlainValidator(lambda ids: ids if isinstance(ids, range) else range(*ids))
-    ids_type = Annotated[range, validator, pydantic.PlainSerializer(lambda ids: [ids.start, ids.stop])]
+    ids_type = NewType("Ids", Annotated[range, validator, pydantic.PlainSerializer(lambda ids: [ids.start, ids.stop])])
     app = App()
 
     @app.task

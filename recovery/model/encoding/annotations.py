@@ -96,11 +96,15 @@ class Reader:
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
             return value
 
+    def has_serializer(self) -> bool:
+        """Return whether `dump` has a serializer for some part of a value, which can make a large value small."""
+        return self._adapter is not None and _names_serializer(self._adapter.core_schema)
 
-def has_serializer(annotation: Any) -> bool:
-    """Return whether an annotation names a pydantic serializer, which can make a large value small."""
-    is_serializer = type(annotation).__module__ == "pydantic.functional_serializers"
-    return is_serializer or any(map(has_serializer, get_args(annotation)))
+
+def _names_serializer(schema: object) -> bool:
+    if isinstance(schema, dict):
+        return "serialization" in schema or any(map(_names_serializer, schema.values()))
+    return isinstance(schema, list | tuple) and any(map(_names_serializer, schema))
 
 
 def _is_unknown_part(rule: str, value: Any) -> bool:
