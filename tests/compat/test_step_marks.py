@@ -75,7 +75,7 @@ def test_11_37_with_a_service_of_0_9_0_there_is_only_the_warning(queue, old, com
 
 
 @only_sqlite
-@pytest.mark.parametrize("moment", ["before the step", "before its commit"])
+@pytest.mark.parametrize("moment", ["before a send", "before the step", "before its commit"])
 def test_6_11_a_running_worker_goes_on_after_the_service_is_rolled_back(queue, old, command, monkeypatch, moment):
     api = Api(command)
 
@@ -88,6 +88,8 @@ def test_6_11_a_running_worker_goes_on_after_the_service_is_rolled_back(queue, o
     def handler(payload, task):
         with Session(sa.create_engine("sqlite://")) as session:
             session.execute(sa.text("CREATE TABLE credits (cents)"))
+            roll_back_if(moment == "before a send")
+            remote.send("mail", {}, message_id="receipt")
             roll_back_if(moment == "before the step")
             task.once(lambda: session.execute(sa.text("INSERT INTO credits VALUES (7)")).rowcount)
             roll_back_if(True)
@@ -95,8 +97,10 @@ def test_6_11_a_running_worker_goes_on_after_the_service_is_rolled_back(queue, o
         task.sleep(0)
 
     rollbacks = []
-    task_id = queue.send("default", {}).task_id
-    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("shop", works_on=["default"]))
+    outcomes = []
+    task_id = queue.send("default", {}, tenant="a").task_id
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("shop", works_on=["default"], sends_to=["mail"]))
     with Queue.open(api.url) as remote:
-        Worker(remote, handler).run(drain=True)
-    assert queue.task(task_id).state == "done"
+        Worker(remote, handler, report=outcomes.append).run(drain=True)
+    assert [outcome.error for outcome in outcomes] == [None, None]
+    assert (queue.task(task_id).state, queue.count_tasks(queue="mail")) == ("done", 1)
