@@ -768,27 +768,22 @@ def test_4_41_a_backoff_need_not_be_hashable(queue):
 
 
 @plain
-def test_4_46_an_outage_that_follows_a_partial_answer_ends_the_splitting(queue, way, caplog):
-    calls = []
-
-    @way.task(batch=100)
+def test_4_46_deleted_rows_are_no_outage_although_a_call_with_only_those_raises(queue, way, caplog):
+    @way.task(batch=32)
     def embed(numbers: list[int]):
-        calls.append(numbers)
-        if len(calls) > 1:
-            raise ConnectionError
-        return dict.fromkeys(numbers[:10], "embedded")
+        return {max(number for number in numbers if number == 0): "embedded"}
 
     def report(outcome):
         outcomes.append(outcome)
-        if len(outcomes) == 100:
+        if len(outcomes) == 32:
             worker.stop()
 
     outcomes = []
-    send_each(queue, embed, range(100))
+    send_each(queue, embed, range(32))
     worker = Worker(queue, way.app, report=report)
     worker.run()
-    assert len(calls) < 30
-    assert "Calls keep failing" in caplog.text
+    assert column(queue, "attempts") == [1] * 32
+    assert "Calls keep failing" not in caplog.text
 
 
 @pytest.mark.parametrize(("event", "state"), [("cancel", "cancelled"), ("stop", "pending")])
