@@ -86,10 +86,10 @@ class BacklogSql(Sql):
         and the one with the most newly blocked tasks.
         """
         if status.queue not in self._by_queue:
-            of_queue, *of_keys = self._read_backlogs(status)
+            overall, *of_keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
-                of_queue = of_queue._replace(tenants=held_back_tenants(self.unit, status.queue, STEP_SECONDS))
-            self._by_queue[status.queue] = [of_queue, *of_keys]
+                overall = overall._replace(tenants=held_back_tenants(self.unit, status.queue, STEP_SECONDS))
+            self._by_queue[status.queue] = [overall, *of_keys]
         return self._by_queue[status.queue]
 
     def _read_backlogs(self, status: QueueStatus) -> list[Backlog]:
