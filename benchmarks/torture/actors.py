@@ -108,7 +108,7 @@ def send(actor: Actor) -> None:
     queue, chance = actor.subject, actor.chance
     number = next(actor.numbers)
     if number % 20 == 0:
-        while backlog(queue.queue) > OPEN_MAX:
+        while until_answered(backlog, queue.queue) > OPEN_MAX:
             time.sleep(0.2)
     envelope = message(f"{actor.name}:{number}", chance, chance.choices((*QUEUES, REQUESTS), (4, 2, 1, 2))[0])
     ack = until_answered(queue.receive, envelope, AUTH)
