@@ -9,6 +9,11 @@ import threading
 
 import sqlalchemy as sa
 
+LOCK_TIMEOUT = b"\0C55P03\0"
+"""The field of an error message that has this SQLSTATE."""
+READY_AFTER_ERROR = b"Z\0\0\0\5E"
+"""The message that follows an error in a transaction."""
+
 
 class Proxy:
     """Passes everything on between clients and the server of a URL."""
@@ -18,6 +23,7 @@ class Proxy:
         self._listening = socket.create_server(("127.0.0.1", 0))
         self._left: int | None = None
         self._is_answered = self._is_silent = False
+        self.breaks_after_lock_timeout = False
         threading.Thread(target=self._accept, daemon=True).start()
 
     @property
@@ -62,6 +68,9 @@ class Proxy:
                     continue
                 if source is server:
                     if loses_answer:
+                        return
+                    if self.breaks_after_lock_timeout and LOCK_TIMEOUT in data:
+                        client.sendall(data.removesuffix(READY_AFTER_ERROR))
                         return
                     awaits_answer = False
                     client.sendall(data)

@@ -12,6 +12,7 @@ import sqlalchemy as sa
 
 from recovery import Busy, CommitUnknown, Fenced, Queue, StatementFailed, Unavailable, migrate, open_engine
 from recovery.storage.backends.postgresql import watchdog
+from recovery.storage.migrate import downgrade
 from tests.backends.postgresql.proxy import Proxy
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -66,6 +67,23 @@ def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered,
         assert not failed
     else:
         assert failed or is_answered  # An answer can be lost as late as with COMMIT.
+
+
+@pytest.mark.slow
+def test_10_1_a_connection_that_breaks_after_a_lock_timeout(own_url, proxy, clock, monkeypatch):
+    """A claim or a migration that would go on without the lock raises an error that is worth another try."""
+    monkeypatch.setattr("recovery.storage.migrate.WAIT_SECONDS", 1)  # It tries again for that long.
+    proxy.breaks_after_lock_timeout = True
+    with opened(own_url, clock) as direct, opened(proxy.url, clock) as queue:
+        direct.limit("limited", running=1)
+        direct.receive(envelope("limited", queue="limited"), AUTH)
+        with direct.engine.begin() as rival:
+            rival.exec_driver_sql("SELECT * FROM task_limits FOR UPDATE")
+            with pytest.raises(Busy):
+                queue.claim("w", queues=["limited"])
+            with pytest.raises(Busy):
+                downgrade(proxy.url, "0025")
+        assert queue.claim("w", queues=["limited"]).attempt == 1
 
 
 @pytest.mark.release(part="soaks")
