@@ -7,8 +7,6 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from benchmarks.harness.databases import Tables
-from benchmarks.torture.proxy import relaying
 from recovery import App
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.testing import run_claimable
@@ -107,6 +105,9 @@ def test_4_26_a_new_worker_tests_the_connections_of_an_earlier_one(queue, app, d
 @pytest.mark.slow
 def test_9_17_a_busy_session_adds_two_round_trips_to_its_transaction(queue, app, database_url):
     """BEGIN, the function's statement, the settings, the finish and COMMIT."""
+    from benchmarks.harness.databases import Tables
+    from benchmarks.torture.proxy import relaying  # Windows cannot import it.
+
     totals = []
 
     @app.task(session=True)
