@@ -10,9 +10,9 @@ import threading
 import sqlalchemy as sa
 
 LOCK_TIMEOUT = b"\0C55P03\0"
-"""The field of an error message that has this SQLSTATE."""
+"""These bytes identify a lock timeout in the server's error message."""
 READY_AFTER_ERROR = b"Z\0\0\0\5E"
-"""The message that follows an error in a transaction."""
+"""The server sends this ReadyForQuery message after an error in a transaction."""
 
 
 class Proxy:

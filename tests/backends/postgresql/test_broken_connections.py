@@ -71,8 +71,8 @@ def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered,
 
 @pytest.mark.slow
 def test_10_1_a_connection_that_breaks_after_a_lock_timeout(own_url, proxy, clock, monkeypatch):
-    """A claim or a migration that would go on without the lock raises an error that is worth another try."""
-    monkeypatch.setattr("recovery.storage.migrate.WAIT_SECONDS", 1)  # It tries again for that long.
+    """A claim or a migration raises Busy instead of continuing on the lost connection."""
+    monkeypatch.setattr("recovery.storage.migrate.WAIT_SECONDS", 1)  # A migration retries for this long.
     proxy.breaks_after_lock_timeout = True
     with opened(own_url, clock) as direct, opened(proxy.url, clock) as queue:
         direct.limit("limited", running=1)
