@@ -24,6 +24,7 @@ RELEASES: Final = {
     "0.7.0": EarlierRelease("2fe399a", "0025"),
     "0.8.0": EarlierRelease("22d55e0", "0025"),
     "0.9.0": EarlierRelease("2e54216", "0025"),
+    "0.10.0": EarlierRelease("f5ac1cf", "0027"),
 }
 """The releases by version, oldest first. Three had the version 0.1.0, so they have their revision as a suffix."""
 FIRST_RELEASE: Final = next(iter(RELEASES))
