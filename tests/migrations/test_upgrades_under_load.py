@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -20,7 +21,7 @@ from recovery.storage.schema import VERSION, tables
 from tests.migrations import samples
 from tests.migrations.engines import in_revision, plain_engine
 from tests.migrations.locks import wait_for_waiters
-from tests.plugins.commands import PATIENCE_SECONDS
+from tests.plugins.commands import PATIENCE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql
 
 pytestmark = only_postgresql
@@ -32,6 +33,7 @@ INTO_TASKS = (
     "INSERT INTO tasks (number, queue, priority, max_attempts, received_at, deadline, state, available_at, fence)"
     " VALUES (lastval(), 'q', 0, 3, 1, 9e9, 'pending', 1, (SELECT coalesce(max(fence), 0) FROM journal))"
 )
+THIS_DATABASE = "FROM pg_database WHERE datname = current_database()"
 SEND = (INTO_INBOX, INTO_TASKS)
 CLAIM = ("SELECT FROM tasks LIMIT 1 FOR UPDATE SKIP LOCKED", "SELECT FROM inbox, checkpoints LIMIT 1")
 FINISH = ("SELECT FROM inbox, tasks LIMIT 1", "DELETE FROM outbox USING journal WHERE false")
@@ -129,6 +131,77 @@ def test_9_1_a_waiting_upgrade_names_the_blocking_session(empty_url, caplog, mon
             alembic_upgrade(VERSION)
     assert re.search(session, caplog.text)
     assert "secret" not in caplog.text
+
+
+def count_lock_requests(url, seconds):
+    """Watch for so long, and return how many requests for a table's lock had to wait."""
+    query = "SELECT waitstart FROM pg_locks WHERE relation = 'tasks'::regclass AND waitstart IS NOT NULL"
+    starts = set()
+    until = time.monotonic() + seconds
+    with psycopg.connect(url, autocommit=True) as observer:
+        while time.monotonic() < until:
+            starts.update(observer.execute(f"{query} AND database = (SELECT oid {THIS_DATABASE})"))
+            observer.execute("SELECT pg_sleep(0.05)")
+    return len(starts)
+
+
+def upgrade_after_a_write(url):
+    with in_revision(url) as connection:
+        connection.exec_driver_sql("CREATE TABLE orders (id integer)")
+        alembic_upgrade(VERSION)
+
+
+def run_printed_sql(url):
+    samples.run_script(url, migration_sql(url, from_revision="0025"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", [migrate, upgrade_after_a_write, run_printed_sql])
+def test_9_1_an_upgrade_behind_a_backup_asks_for_its_lock_once(empty_url, pool, start):
+    create(empty_url, "0025")
+    with psycopg.connect(empty_url) as backup:
+        backup.execute("SELECT FROM tasks")
+        requests = pool.submit(count_lock_requests, empty_url, 9)
+        upgrade = pool.submit(start, empty_url)
+        assert requests.result() == 1
+        assert not upgrade.done()
+    upgrade.result(PATIENCE_SECONDS)
+    assert migrate(empty_url, report=pytest.fail) == VERSION
+
+
+@pytest.mark.slow
+def test_9_1_after_standing_back_an_upgrade_asks_for_the_full_time(empty_url, pool, monkeypatch, caplog):
+    """The second reader has begun meanwhile, and ends when more than the time has passed in all."""
+    monkeypatch.setattr("recovery.storage.backends.postgresql.migrations.WAIT_SECONDS", 8)
+    create(empty_url, "0025")
+    with psycopg.connect(empty_url) as first, psycopg.connect(empty_url) as second:
+        first.execute("SELECT FROM tasks")
+        upgrade = pool.submit(upgrade_after_a_write, empty_url)
+        wait_for(lambda: "waiting for locks" in caplog.text)
+        second.execute("SELECT FROM tasks")
+        assert count_lock_requests(empty_url, 5) == 0
+        first.commit()
+        assert count_lock_requests(empty_url, 5) > 1
+    upgrade.result(PATIENCE_SECONDS)
+
+
+@pytest.mark.slow
+def test_9_1_an_upgrade_that_stands_back_notices_who_waits_for_it(empty_url, pool, caplog):
+    create(empty_url, "0025")
+    samples.run_script(empty_url, "CREATE TABLE customers (id integer)")
+
+    def upgrade_after_a_lock():
+        with in_revision(empty_url) as connection:
+            connection.exec_driver_sql("ALTER TABLE customers ADD note text")
+            alembic_upgrade(VERSION)
+
+    with psycopg.connect(empty_url) as report:
+        report.execute("SELECT FROM tasks")
+        upgrade = pool.submit(upgrade_after_a_lock)
+        wait_for(lambda: "waiting for locks" in caplog.text)
+        report.execute("SELECT FROM customers")
+        with pytest.raises(Busy, match="transaction_per_migration"):
+            upgrade.result(PATIENCE_SECONDS)
 
 
 def repeat(url, transactions, has_begun, stop):

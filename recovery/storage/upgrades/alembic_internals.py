@@ -5,6 +5,7 @@ Importing this module does not load Alembic.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
@@ -16,6 +17,15 @@ if TYPE_CHECKING:
 
 LOGGER_NAME: Final = "alembic.runtime.migration"
 UNSUPPORTED: Final = "recovery may not support this release of Alembic. Upgrade recovery, or use an earlier Alembic."
+
+
+def running_migration() -> MigrationContext | None:
+    """Return the context of the application's Alembic while it runs revisions, and otherwise None."""
+    try:
+        migration: MigrationContext = sys.modules["alembic.op"].get_context()
+    except (KeyError, NameError, AttributeError):
+        return None
+    return migration
 
 
 def options_of(migration: MigrationContext) -> dict[str, Any]:

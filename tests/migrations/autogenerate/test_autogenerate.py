@@ -290,8 +290,7 @@ def test_9_13_a_generated_history_passes_pytest_alembic(new_database, tmp_path, 
             check(runner)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
+each_sender = pytest.mark.parametrize(
     "sender",
     [
         'recovery.InboxRepository(op.get_bind(), recovery.Settings(principal="me"))',
@@ -300,6 +299,28 @@ def test_9_13_a_generated_history_passes_pytest_alembic(new_database, tmp_path, 
     ],
     ids=["repository", "queue", "function"],
 )
+
+
+@pytest.mark.slow
+@each_sender
+def test_9_13_a_pending_revision_that_sends_gets_advice_that_works(empty_url, tmp_path, sender):
+    """The generated upgrade comes after it, so running Alembic again would fail in the same way."""
+    application = Application(tmp_path, plain_engine(empty_url))
+    application.write('recovery.alembic_upgrade("0025")')
+    application.upgrade()
+    application.write(f'{sender}.send("backfill", {{}})')
+    application.write(f'recovery.alembic_upgrade("{VERSION}", from_revision="0025")')
+    with pytest.raises(SchemaMismatch, match=r"First run `recovery migrate .*`, and then run Alembic again") as raised:
+        application.upgrade()
+    assert sa.make_url(empty_url).database in str(raised.value)
+    migrate(empty_url)
+    application.upgrade()
+    with Queue.open(empty_url) as queue:
+        assert queue.count_tasks() == 1
+
+
+@pytest.mark.slow
+@each_sender
 def test_9_13_an_old_revision_can_send_to_tables_of_the_same_run(empty_url, tmp_path, sender):
     """Also when a test suite runs the history again with the same engine."""
     application = Application(tmp_path, plain_engine(empty_url))
