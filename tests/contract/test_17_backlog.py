@@ -210,6 +210,30 @@ def test_17_9_a_role_that_cannot_read_the_limits_goes_on_sending(shop, plain_eng
     assert caplog.text.count("GRANT SELECT ON task_backlog_limits") == 1
 
 
+@only_postgresql
+@pytest.mark.parametrize("first", ["owner", "guest"])
+def test_17_9_each_role_of_an_engine_has_its_own_view_of_the_limits(shop, plain_engine, seconds, first):
+    """The guest may not read them, and the owner must obey them, whichever has sent last."""
+    fill(shop)
+    role = f"sender_{uuid.uuid4().hex}"
+    with plain_engine.connect() as connection, connection.begin() as transaction:
+        connection.exec_driver_sql(
+            f"CREATE ROLE {role}; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role};"
+            f"GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO {role};"
+            f"REVOKE ALL ON task_backlog_limits, task_limits FROM {role}"
+        )
+        for number in range(first == "guest", 6):
+            if number % 2:
+                connection.exec_driver_sql(f"SET LOCAL ROLE {role}")
+                shop.on(connection).send("mail", {})
+            else:
+                connection.exec_driver_sql("RESET ROLE")
+                with pytest.raises(QueueFull):
+                    shop.on(connection).send("mail", {})
+                seconds[0] += 2
+        transaction.rollback()
+
+
 @pytest.mark.slow
 def test_17_9_the_command_sets_and_shows_the_limit(database_url, tmp_path):
     def run(*arguments, code=0):

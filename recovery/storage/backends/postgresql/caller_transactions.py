@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
-from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 
 from recovery.storage import topics
-from recovery.storage.backends.base import Begin, Caller, sqlstate
+from recovery.storage.backends.base import Begin, Caller, new_savepoint, sqlstate
 from recovery.storage.backends.compiled import raise_from_driver
 from recovery.storage.backends.postgresql import notify, poolers
 from recovery.storage.backends.postgresql.begin import IDLE, IN_TRANSACTION, PLANNER_SETTINGS
@@ -24,7 +23,6 @@ R = TypeVar("R")
 EXACT_FLOATS: Final = {"extra_float_digits": "3"}
 FOR_INDEXES: Final = EXACT_FLOATS | PLANNER_SETTINGS
 NO_SUCH_SAVEPOINT: Final = "3B001"
-_savepoint_counts: Final[WeakKeyDictionary[sa.Connection, int]] = WeakKeyDictionary()
 
 
 @lru_cache
@@ -32,14 +30,14 @@ def state_query(*settings: str) -> str:
     """Return the query for `checked_caller`. Its last columns are `settings`, which begin with `EXACT_FLOATS`."""
     values = ", ".join(f"current_setting('{name}')" for name in ("transaction_isolation", "client_encoding", *settings))
     # A listener that runs EXPLAIN for each SELECT would also repeat the statements that follow this one.
-    return f"VALUES (CAST(current_schemas(false) AS text), pg_backend_pid(), {values})"
+    return f"VALUES (CAST(current_schemas(false) AS text), pg_backend_pid(), CAST(current_user AS text), {values})"
 
 
 def checked_caller(connection: sa.Connection, state: Sequence[Any]) -> Caller:
     """Return what the row of a `state_query` says about the connection, and warn about an unsuitable pooler."""
-    search_path, process_id, level, encoding, float_digits, *_ = state
+    search_path, process_id, role, level, encoding, float_digits, *_ = state
     poolers.warn_if_preparing(connection, process_id)
-    return Caller(search_path, rounds_floats=int(float_digits) <= 0, is_utf8=encoding == "UTF8", level=level)
+    return Caller(search_path, rounds_floats=int(float_digits) <= 0, is_utf8=encoding == "UTF8", level=level, role=role)
 
 
 def combines_statements(connection: sa.Connection) -> bool:
@@ -57,8 +55,7 @@ def run_in_savepoint(connection: sa.Connection, work: Callable[[Caller], R], opt
     """See `Backend.run_in_savepoint`."""
     settings = FOR_INDEXES if options.by_index else EXACT_FLOATS
     send: Callable[[str], Any] = partial(_send, connection) if options.is_unobserved else connection.exec_driver_sql
-    _savepoint_counts[connection] = _savepoint_counts.get(connection, 0) + 1
-    savepoint = f"SAVEPOINT recovery_{_savepoint_counts[connection]}"
+    savepoint = new_savepoint(connection)
     is_open = False
     try:
         # The query comes first, because SQLAlchemy returns only the first statement's rows.
