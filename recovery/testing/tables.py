@@ -103,8 +103,10 @@ def _snapshot(url: str) -> Iterator[sa.Connection]:
     engine = open_engine(url)
     try:
         with engine.connect() as connection:
-            is_sqlite = engine.dialect.name == "sqlite"
-            connection.exec_driver_sql("BEGIN" if is_sqlite else "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            if engine.dialect.name == "sqlite":
+                connection.begin_nested()  # On a prepared engine, this begins the transaction without the write lock.
+            else:
+                connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             yield connection
     finally:
         engine.dispose()

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from recovery import Busy, Misconfigured, alembic_upgrade, migrate, prepare_engine
 from recovery.storage.schema import VERSION
 from tests.migrations import samples
-from tests.migrations.engines import in_revision, plain_engine
+from tests.migrations.engines import in_revision, plain_engine, table_names
 from tests.plugins.commands import PATIENCE_SECONDS
 from tests.plugins.databases import only_postgresql
 
@@ -117,3 +117,24 @@ def test_9_1_a_role_that_does_not_own_the_tables_is_told_so(empty_url, privilege
                 migrate(target)
     finally:
         samples.run_script(empty_url, f"DROP OWNED BY {role}; DROP ROLE {role}")
+
+
+def test_9_1_a_pool_listeners_search_path_applies_at_a_higher_level(empty_url):
+    def choose_schema(driver, *_):
+        driver.execute("SELECT set_config('search_path', 'acme', false)")
+
+    samples.run_script(empty_url, "CREATE SCHEMA acme")
+    engine = plain_engine(empty_url, isolation_level="REPEATABLE READ")
+    sa.event.listen(engine, "checkout", choose_schema)
+    migrate(engine)
+    assert ("tasks" in table_names(empty_url, "acme"), table_names(empty_url)) == (True, [])
+
+
+def test_9_1_a_snapshot_does_not_shorten_the_wait_for_a_lock(empty_url):
+    create(empty_url, "0025")
+    statements = []
+    engine = plain_engine(empty_url, isolation_level="REPEATABLE READ")
+    sa.event.listen(engine, "before_cursor_execute", lambda *arguments: statements.append(arguments[2]))
+    with engine.begin() as connection:
+        migrate(connection)
+    assert "has_written boolean := False" in "".join(statements)

@@ -170,6 +170,18 @@ def test_9_1_an_upgrade_behind_a_backup_asks_for_its_lock_once(empty_url, pool, 
 
 
 @pytest.mark.slow
+def test_9_1_processes_that_migrate_together_behind_a_backup_ask_once(empty_url, pool):
+    """Those that wait for the first are not using the tables, so there is no deadlock."""
+    create(empty_url, "0025")
+    with psycopg.connect(empty_url) as backup:
+        backup.execute("SELECT FROM tasks")
+        requests = pool.submit(count_lock_requests, empty_url, 8)
+        upgrades = [pool.submit(migrate, empty_url) for _ in range(3)]
+        assert requests.result() == 1
+    assert [upgrade.result(PATIENCE_SECONDS) for upgrade in upgrades] == [VERSION] * 3
+
+
+@pytest.mark.slow
 def test_9_1_after_standing_back_an_upgrade_asks_for_the_full_time(empty_url, pool, monkeypatch, caplog):
     """The second reader has begun meanwhile, and ends when more than the time has passed in all."""
     monkeypatch.setattr("recovery.storage.backends.postgresql.migrations.WAIT_SECONDS", 8)

@@ -130,6 +130,8 @@ def run(
             _create_schema(migration, connection, tables)
         else:
             _lock(migration, _upgrade_locks(scripts, tables, start, target))
+        if connection is not None:
+            postgresql_migrations.check_snapshot(connection, tables)
     elif connection is not None and start is not None and start < REBUILDS_TASKS <= target:
         _refuse_foreign_keys(connection, tables)
     _inject_op(scripts.walk_revisions(), migration)

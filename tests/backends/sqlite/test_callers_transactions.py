@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import InboxRepository, Queue, RecoveryError, Settings, StatementFailed, TaskRepository, prepare_engine
+from recovery.testing.tables import find_damage
 from tests.plugins.databases import only_sqlite
 from tests.plugins.earlier_warnings import _no_earlier_warnings  # noqa: F401
 from tests.storage.interrupts import Interrupted
@@ -108,7 +109,11 @@ def test_9_4_a_prepared_engine_warns_once_of_a_plain_begin(plain_engine, caplog,
     for _ in range(2):
         with plain_engine.begin() as connection:
             send(connection)
-    assert caplog.text.count("Send BEGIN IMMEDIATE instead") == 1
+    assert caplog.text.count("send BEGIN IMMEDIATE instead") == 1
+
+
+def test_9_4_the_checkers_own_snapshot_causes_no_such_warning(database_url, caplog):
+    assert (find_damage(database_url), caplog.text) == ([], "")
 
 
 def test_9_4_begin_immediate_cures_a_locked_database_and_loses_no_update(plain_engine, database_url, caplog):
