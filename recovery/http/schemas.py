@@ -48,7 +48,8 @@ MEANINGS: Final = {
     "waiting": "Tasks that can be claimed now.",
     "later": "Tasks that can only be claimed later.",
     "oldest_at": "When the oldest waiting task became claimable.",
-    "paused": "Who paused the queue, and why.",
+    "paused": "Who paused it, and why.",
+    "paused_tenants": "The tenants that an operator or a handler has paused.",
     "next": "What happens next.",
 }
 """Descriptions of the fields whose names are not self-explanatory."""

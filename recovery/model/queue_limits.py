@@ -24,11 +24,33 @@ UNCHANGED: Final = Unchanged.UNCHANGED
 
 
 @dataclass(frozen=True, slots=True)
+class TenantPause:
+    """A stored pause of one tenant.
+
+    `until` is the end of a pause that a handler has asked for. It is None for an operator's, which `unpause` ends.
+    """
+
+    tenant: str
+    until: float | None
+    by: str | None
+    why: str | None = field(repr=False)
+
+    def describe(self, now: float) -> str:
+        """Say who has paused the tenant and why, as in `paused by ada: revoked key`."""
+        if self.until is not None:
+            text = f"paused by a handler for {math.ceil(max(0.0, self.until - now))} s more"
+        else:
+            text = f"paused by {self.by}" if self.by else "paused"
+        return f"{text}: {self.why}" if self.why else text
+
+
+@dataclass(frozen=True, slots=True)
 class QueueLimit:
     """The limits of a queue, as set by `Queue.limit`.
 
     - `held_until`: set while a handler has paused the queue for all workers, by raising `Postponed(everywhere=True)`.
     - `reason`: set if a limit keeps the waiting tasks from starting, and says why.
+    - `paused_tenants`: the tenants that an operator or a handler has paused, sorted by name.
     """
 
     rate: str | None = None
@@ -38,6 +60,11 @@ class QueueLimit:
     reason: str | None = field(default=None, repr=False)
     backlog: int | None = None
     per_tenant: int | None = None
+    paused_tenants: tuple[TenantPause, ...] = field(default=(), kw_only=True, repr=False, compare=False)
+
+    def operators_pauses(self) -> dict[str, TenantPause]:
+        """Return the pauses that last until `unpause`, by tenant."""
+        return {pause.tenant: pause for pause in self.paused_tenants if pause.until is None}
 
     def __str__(self) -> str:
         turns = f"{self.per_tenant} at a time for each tenant" if self.per_tenant else self.fair and "keys take turns"

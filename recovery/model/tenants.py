@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextvars import ContextVar
+from enum import Enum
 from typing import Final
 from uuid import UUID
 
@@ -12,8 +14,18 @@ from recovery.model.validation import KEY_BYTES_MAX, checked_text
 
 NO_TENANT: Final = ""
 """The value with which a sender says that a message has no tenant, and must not inherit one."""
+NAMED_MAX: Final = 5
 running_tenant: Final[ContextVar[str | None]] = ContextVar("recovery.running_tenant", default=None)
 """The tenant that the messages of the running task inherit. The worker sets it."""
+
+
+class WholeQueue(Enum):
+    """Marks that `pause` or `unpause` was called without a tenant. None could be a tenant that was not found."""
+
+    WHOLE_QUEUE = "whole queue"
+
+
+WHOLE_QUEUE: Final = WholeQueue.WHOLE_QUEUE
 
 
 def checked_tenant(value: object, field: str) -> str:
@@ -25,6 +37,19 @@ def checked_tenant(value: object, field: str) -> str:
         rule = f"must be a str, an int or a UUID of up to {KEY_BYTES_MAX} bytes, not {type(value).__name__}"
         raise InvalidEnvelope(f"{field} {rule}.", field=field, limit=KEY_BYTES_MAX)
     return checked_text(value, field)
+
+
+def tenant_to_pause(value: object) -> str:
+    """Validate the tenant of `pause` or `unpause`, and return it as text. Raises InvalidEnvelope."""
+    if value is None or (isinstance(value, str) and value == NO_TENANT):
+        raise InvalidEnvelope("tenant must name a tenant. For the whole queue, leave it out.", field="tenant")
+    return checked_tenant(value, "tenant")
+
+
+def named_tenants(tenants: Sequence[str]) -> str:
+    """Name up to five tenants in a sentence, as in `the tenants 'a', 'b'`, and count the others."""
+    more = f" and {len(tenants) - NAMED_MAX} more" if len(tenants) > NAMED_MAX else ""
+    return f"the tenant{'s' * (len(tenants) > 1)} {', '.join(map(repr, tenants[:NAMED_MAX]))}{more}"
 
 
 def _checked_option(value: object, field: str) -> str | None:

@@ -30,10 +30,11 @@ class JobRow(Row):
     position: str
     progress: str | None
     fraction: float | None
+    tenant: str | None
 
 
 def oldest_jobs(unit: Unit) -> tuple[OpenJob, ...]:
-    """Return the ten oldest jobs that are under way."""
+    """Return the oldest jobs that are under way: one more than `JOBS_MAX`, if there are so many."""
     jobs = []
     for row in Sql(unit).fetch(JobRow, _oldest_jobs(unit.settings.tables)):
         values = row._asdict()
@@ -48,11 +49,11 @@ def _oldest_jobs(tables: Tables) -> sa.Executable:
     logs = tables.logs
     jobs = sa.select(
         by_number(tables.inbox.c.task_id, tables.inbox, tasks).label("task_id"),
-        *tasks.c["queue", "received_at", "deadline"],
+        *tasks.c["queue", "received_at", "deadline", "tenant"],
         function_name(tables),
         by_number(tables.checkpoints.c.data, tables.checkpoints, tasks).label("position"),
         by_number(logs.c.progress, logs, tasks).label("progress"),
         by_number(logs.c.fraction, logs, tasks).label("fraction"),
     )
     jobs = jobs.where(tasks.c.chunks.is_not(None), tasks.c.ended_at.is_(None))
-    return jobs.order_by(tasks.c.received_at).limit(JOBS_MAX)
+    return jobs.order_by(tasks.c.received_at).limit(JOBS_MAX + 1)

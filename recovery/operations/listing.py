@@ -62,8 +62,13 @@ def _limits(unit: Unit) -> dict[str, QueueLimit]:
     """Return the limits of each queue that has any, with the reason if they keep its waiting tasks from starting."""
     limits = LimitSql(unit).all()
     for queue, limit in limits.items():
-        if limit.per_tenant and limit.reason is None and held_back_tenants(unit, queue, STEP_SECONDS):
-            limits[queue] = replace(limit, reason=f"their tenants are limited to {limit.per_tenant} at a time")
+        if limit.per_tenant and limit.reason is None and (tenants := set(held_back_tenants(unit, queue, STEP_SECONDS))):
+            paused = tenants.intersection(pause.tenant for pause in limit.paused_tenants)
+            reasons = (
+                "paused" if paused else "",
+                f"limited to {limit.per_tenant} at a time" if tenants - paused else "",
+            )
+            limits[queue] = replace(limit, reason=f"their tenants are {' or '.join(filter(None, reasons))}")
     return limits
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from errno import EADDRINUSE
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
@@ -218,8 +218,11 @@ class _Collector:
     def _families(self) -> Iterator[Any]:
         from prometheus_client.core import GaugeMetricFamily
 
-        overview = self._queue.overview()
-        ended, delivery = database_runtime(self._queue).transactions.read(self._totals.read, by_index=True)
+        from recovery.operations import attention as reports  # Few programs need the reports, so load them late.
+
+        transactions = database_runtime(self._queue).transactions
+        overview = transactions.read(partial(reports.overview, settings=self._queue.settings), by_index=True)
+        ended, delivery = transactions.read(self._totals.read, by_index=True)
         # The sample can miss a quiet queue, whose series should not disappear.
         configured_queues = [name for worker in self._queue.workers() for name in worker.queues]
         configured_queues += [schedule.queue for schedule in self._queue.schedules()]

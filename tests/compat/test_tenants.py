@@ -1,8 +1,10 @@
-"""Workers, senders and services of 0.9.0 run beside tenants (clause 17.11)."""
+"""Workers, senders and services of earlier releases run beside tenants (clauses 17.11 and 17.12)."""
 
 import pytest
 
-from recovery import InvalidEnvelope, Message, Misconfigured, Queue
+from recovery import InvalidEnvelope, Later, Message, Misconfigured, Queue
+from recovery.storage.log import warn_once
+from recovery.worker import Worker
 from tests.plugins.commands import Command, unpack_release
 from tests.plugins.databases import only_sqlite
 from tests.plugins.service import Api
@@ -19,10 +21,15 @@ def handler(payload, claim):
 
 
 @pytest.fixture
-def old(tmp_path, command):
+def release():
+    return "0.9.0"
+
+
+@pytest.fixture
+def old(tmp_path, command, release):
     folder = tmp_path / "old"
     folder.mkdir()
-    unpack_release("0.9.0", folder)
+    unpack_release(release, folder)
     old = Command(folder, command.url)
     for each in (old, command):
         (each.folder / "shop.py").write_text(SHOP)
@@ -57,3 +64,32 @@ def test_17_11_a_service_of_0_9_0_refuses_tenants_by_name(queue, old, monkeypatc
                 call(tenant="a")
         with pytest.raises(Misconfigured, match="too old"):
             remote.limit("default", per_tenant=1)
+
+
+@pytest.mark.parametrize("release", ["0.10.0"])
+def test_17_12_release_0_10_0_keeps_running_and_ignores_pauses(queue, old):
+    queue.limit("default", per_tenant=1)
+    queue.pause("default", tenant="a")
+    task_id = queue.send("default", {}, tenant="a").task_id
+    assert [old.end(old.start(*words)).code for words in ((*WORK, "--drain"), ("limit", "default", "--remove"))] == [
+        0,
+        0,
+    ]
+    assert queue.task(task_id).state == "done"
+    queue.limit("default", per_tenant=1)
+    assert queue.queues()[0].limit.paused_tenants == ()
+
+
+@only_sqlite
+@pytest.mark.parametrize("release", ["0.10.0"])
+def test_17_12_through_a_service_of_0_10_0_only_the_task_waits(queue, old, monkeypatch, caplog):
+    def handler(payload):
+        raise Later(30, whole_tenant=True)
+
+    warn_once.cache_clear()
+    queue.limit("default", per_tenant=1)
+    queue.send_all([Message("default", {}, tenant="a")] * 2)
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("worker", works_on=["default"]))
+    with Queue.open(Api(old).url) as remote:
+        assert [Worker(remote, handler).step() for _ in range(3)] == [True, True, False]
+    assert (queue.queues()[0].later, caplog.text.count("too old for whole_tenant=True")) == (2, 1)

@@ -63,6 +63,18 @@ def test_4_45_the_overview_has_the_ten_oldest_jobs(queue, clock):
     assert (jobs[0].function, jobs[0].chunks, jobs[0].unchanged_chunks, jobs[0].fraction) == ("copy", 3, 1, 0.5)
     assert (queue.task(task_ids[1]).chunks, queue.overview(sender="shop").jobs) == (3, ())
     assert "private" not in str([asdict(job) for job in jobs])
+    assert queue.overview().has_more_jobs
+    queue.cancel(task_ids[1])
+    assert not queue.overview().has_more_jobs
+
+
+@on_sqlite
+@pytest.mark.parametrize("clock", [None])
+def test_4_45_status_shows_a_jobs_tenant_and_that_there_are_more(queue, command):
+    for _ in range(11):
+        half_done(queue, tenant="acme")
+    status = command.run("status", COLUMNS="80").out
+    assert (status.count("copy()  acme"), "More jobs are under way" in status) == (10, True)
 
 
 @pytest.mark.parametrize("from_start", [False, True])

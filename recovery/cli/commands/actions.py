@@ -143,8 +143,9 @@ def _check_retry_selection(task_id: str | None, wanted: TaskFilter, *, skip_unkn
 
 def warn_of_pauses(queue: Queue) -> None:
     """Say which pauses can still hold up the tasks that `--now` makes due."""
-    for name in dict.fromkeys(concern.queue or "" for concern in queue.overview().attention if concern.can_unpause):
-        command = suggested("unpause", name)
+    pauses = (concern for concern in queue.overview().attention if concern.can_unpause)
+    for name, tenant in dict.fromkeys((concern.queue or "", concern.tenant_to_unpause()) for concern in pauses):
+        command = suggested("unpause", name, tenant=tenant)
         print(
             wrapped(f"Warning: A pause still holds tasks in {name!r}. Once its cause is fixed, run: {command}"),
             file=sys.stderr,

@@ -11,10 +11,11 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Concern, FunctionStats, OpenJob, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
+from recovery import Concern, FunctionStats, Overview, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, Database, Why, duration
-from recovery.cli.output.terminal import cut, table, table_with_notes, wrapped
+from recovery.cli.output.outcomes import paused_tenants_in
+from recovery.cli.output.terminal import cut, table, table_with_notes, without_empty_column, wrapped
 from recovery.model import states
 from recovery.model.chunks import unchanged_text
 from recovery.model.durations import ago, clock_time, span
@@ -24,6 +25,7 @@ from recovery.model.labels import listed_label, subject_of
 from recovery.model.logs import Log
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
+from recovery.model.tenants import WHOLE_QUEUE
 from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
 from recovery.operations.attention.wording import HOP_LIMIT_ADVICE
@@ -40,6 +42,9 @@ Totals = Annotated[
         show_default=False,
         help=f"Count ended tasks and replies.  [default: with --json, or below {LARGE_TASKS:,} tasks]",
     ),
+]
+OneTenant = Annotated[
+    str | None, typer.Option("--tenant", metavar="NAME", help="Only this tenant. The queue needs --per-tenant.")
 ]
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
@@ -91,6 +96,8 @@ def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
         "workload": asdict(queue.workload()),
         "backlogs": [asdict(backlog) for backlog in current.backlogs],
         "jobs": [asdict(job) for job in current.jobs],
+        "has_more_jobs": current.has_more_jobs,
+        "tenants": [asdict(tenant) for tenant in current.tenants],
         "attention": [asdict(concern) for concern in current.attention],
     }
 
@@ -107,7 +114,8 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     lines += [describe_limit(status) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
-    lines += job_lines(current.jobs, current.as_of)
+    lines += [line for status in current.queues for line in tenant_lines(current, status)]
+    lines += job_lines(current)
     workload = queue.workload()
     flows = workload.queues if any(flow.slots or flow.ended for flow in workload.queues) else ()
     lines += [*flow_lines(flows), *function_lines(workload.functions)]
@@ -148,16 +156,33 @@ def concern_lines(concern: Concern) -> Iterator[str]:
     yield f"    {concern.command}"
 
 
-def job_lines(jobs: Sequence[OpenJob], now: float) -> list[str]:
+def tenant_lines(current: Overview, queue: QueueStatus) -> list[str]:
+    """Return a table of a queue's tenants with the most waiting tasks, and count its other paused ones."""
+    rows = [(f"TENANTS OF {queue.queue}", "WAITING", "RUNNING", "OLDEST", "")]
+    for status in current.tenants_of(queue.queue):
+        oldest = "" if status.oldest_at is None else ago(current.as_of - status.oldest_at)
+        note = one_line(status.paused or "") or ("at its limit" if status.is_at_limit else "")
+        rows.append((status.tenant or "(no tenant)", str(status.waiting), str(status.running), oldest, note))
+    lines = table_with_notes(rows, numbers=(1, 2, 3)) if rows[1:] else []
+    if count := current.count_other_paused(queue):
+        tenants = f"{count} {'more ' if lines else ''}tenant{' is' if count == 1 else 's are'}"
+        lines.append(wrapped(f"{tenants} paused in {queue.queue!r}: {suggested('limit', queue.queue)}"))
+    return ["", *lines] if lines else []
+
+
+def job_lines(current: Overview) -> list[str]:
     """Return a table of the jobs that are under way."""
-    rows = [("JOB", "TASK", "AGE", "CHUNKS", "EXPIRES IN", "PROGRESS")]
-    for job in jobs:
+    now = current.as_of
+    rows = [("JOB", "TENANT", "TASK", "AGE", "CHUNKS", "EXPIRES IN", "PROGRESS")]
+    for job in current.jobs:
         notes = (one_line(Log(job.progress, job.fraction).progress_line()), unchanged_text(job.unchanged_chunks))
         figures = (ago(now - job.received_at), str(job.chunks), ago(max(0.0, job.deadline - now)))
-        rows.append(
-            (subject_of(job.function, job.queue), short_id(job.task_id), *figures, "; ".join(filter(None, notes)))
-        )
-    return ["", *table_with_notes(rows, numbers=(2, 3, 4))] if jobs else []
+        names = (subject_of(job.function, job.queue), job.tenant or "", short_id(job.task_id))
+        rows.append((*names, *figures, "; ".join(filter(None, notes))))
+    shown = without_empty_column(rows, "TENANT")
+    lines = table_with_notes(shown, numbers=[shown[0].index(name) for name in ("AGE", "CHUNKS", "EXPIRES IN")])
+    more = ["More jobs are under way. These are the ten oldest."] if current.has_more_jobs else []
+    return ["", *lines, *more] if current.jobs else []
 
 
 def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
@@ -224,21 +249,36 @@ def running_label(task: Task, now: float) -> str:
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 
-def pause(*, name: QueueName, by: By = None, why: Why = None, database: Database) -> None:
-    """Stop workers from claiming tasks from QUEUE. Running tasks continue."""
+def pause(*, name: QueueName, tenant: OneTenant = None, by: By = None, why: Why = None, database: Database) -> None:
+    """Stop workers from claiming tasks from QUEUE, or those of one tenant. Running tasks continue."""
+    subject = _paused_subject(name, tenant)
     with database.open() as queue:
-        queue.pause(name, by, why)
-        if not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
-            print(f"Warning: {name!r} has no open task and no worker. Check its spelling.", file=sys.stderr)
-    print(f"paused  {name!r}  To resume: {suggested('unpause', name)}")
+        queue.pause(name, by, why, tenant=WHOLE_QUEUE if tenant is None else tenant)
+        if tenant is not None and not queue.tasks(queue=name, tenant=tenant, state=states.OPEN, limit=1):
+            print(f"Warning: {subject} has no open task. Check its spelling.", file=sys.stderr)
+        elif not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
+            print(f"Warning: {subject} has no open task and no worker. Check its spelling.", file=sys.stderr)
+    print(f"paused  {subject}  To resume: {suggested('unpause', name, tenant=tenant)}")
 
 
-def unpause(*, name: QueueName, by: By = None, database: Database) -> None:
+def unpause(*, name: QueueName, tenant: OneTenant = None, by: By = None, database: Database) -> None:
     """Let workers claim tasks from QUEUE again.
 
     This also ends automatic pauses, such as after repeated failures. Tasks that were delayed by such a pause can be
-    claimed right away.
+    claimed right away. A tenant that was paused with --tenant or whole_tenant=True needs --tenant here too.
     """
     with database.open() as queue:
-        was_paused = queue.unpause(name, by)
-    print(f"unpaused  {name!r}" if was_paused else f"{name!r} was not paused.")
+        was_paused = queue.unpause(name, by, tenant=WHOLE_QUEUE if tenant is None else tenant)
+        remaining = [paused_tenants_in(status) for status in queue.queues(with_ended=False) if status.queue == name]
+    subject = _paused_subject(name, tenant)
+    print(f"unpaused  {subject}" if was_paused else f"{subject} was not paused.")
+    if tenant is None and any(remaining):
+        command = suggested("unpause", name, tenant="TENANT")
+        print(wrapped(f"Still paused: {one_line(remaining[0])}. To resume one: {command}"), file=sys.stderr)
+    elif tenant is not None and not was_paused:
+        hint = f"To end the queue's own pause, or one after failures: {suggested('unpause', name)}"
+        print(wrapped(hint), file=sys.stderr)
+
+
+def _paused_subject(queue: str, tenant: str | None) -> str:
+    return repr(queue) if tenant is None else f"{tenant!r} in {queue!r}"

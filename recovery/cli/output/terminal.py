@@ -75,6 +75,12 @@ def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ())
     return lines
 
 
+def without_empty_column(rows: Sequence[Sequence[str]], heading: str) -> Sequence[Sequence[str]]:
+    """Leave the column with this heading out of a table, if no row has a value in it."""
+    index = rows[0].index(heading)
+    return rows if any(row[index] for row in rows[1:]) else [(*row[:index], *row[index + 1 :]) for row in rows]
+
+
 def wrapped(text: str, indent_cells: int | None = None) -> str:
     """Escape control characters in a text, and wrap its lines at the terminal width.
 

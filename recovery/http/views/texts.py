@@ -43,8 +43,8 @@ def list_of(concern: Concern) -> str | None:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
         state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE) else PENDING
-        function = {"function": concern.function} if concern.function else {}
-        return f"/tasks?{urlencode({'queue': concern.queue, 'state': state} | function)}"
+        criteria = {"queue": concern.queue, "state": state, "function": concern.function, "tenant": concern.tenant}
+        return f"/tasks?{urlencode({name: value for name, value in criteria.items() if value})}"
     return f"/tasks?state={concern.kind}" if concern.kind in (RETRYING, OUTCOME_UNKNOWN) else None
 
 

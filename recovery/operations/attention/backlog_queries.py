@@ -52,7 +52,7 @@ class Backlog(NamedTuple):
     first_deadline: float = math.inf
     """The lowest number and the earliest deadline among its blocked tasks."""
     tenants: Sequence[str | None] = ()
-    """The tenants at their limit, if the backlog is theirs. Other tenants' starts do not shorten the wait."""
+    """The tenants that are paused or at their limit, if the backlog is theirs. Others' starts do not shorten it."""
 
 
 class BacklogSql(Sql):

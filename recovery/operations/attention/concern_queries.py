@@ -56,11 +56,15 @@ class Affected(NamedTuple):
 
 
 class Held(NamedTuple):
-    """The tasks that a function's pause holds up. `behind` counts those that wait for their keys."""
+    """The tasks that a function's pause holds up. `behind` counts those that wait for their keys.
+
+    `tenants` has the tenants of the tasks that were put off. It is empty if one of them has none.
+    """
 
     tasks: Affected
     behind: int
     trial_seconds: float
+    tenants: list[str]
 
 
 class ConcernSql(Sql):
@@ -101,7 +105,9 @@ class ConcernSql(Sql):
         rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or Affected(0, ())
         groups = FailureGroups(self.unit).largest(states.RETRYING, is_retrying, self._count(is_retrying))
         trial_seconds = self._next_trial_at(is_member, is_held) - self.now
-        return Held(rows._replace(groups=groups), self._blocked_behind(was_given_back), trial_seconds)
+        tenants = set(self.execute(sa.select(tasks.c.tenant).where(is_member, is_held).distinct()).scalars())
+        names = [] if None in tenants else sorted(tenants)
+        return Held(rows._replace(groups=groups), self._blocked_behind(was_given_back), trial_seconds, names)
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
         """Count the blocked tasks whose key is held by a task that matches `is_holder`."""

@@ -20,11 +20,13 @@ from recovery.operations.attention import wording
 from recovery.operations.attention.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.attention.concern_queries import ConcernSql, Subject
 from recovery.operations.attention.obstacles import obstacle
-from recovery.operations.jobs import oldest_jobs
+from recovery.operations.jobs import JOBS_MAX, oldest_jobs
 from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
+from recovery.operations.tenants import TENANTS_MAX, busiest_tenants
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
+from recovery.repositories.sql.tasks.turns import count_claimable
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.moves import marks
@@ -51,7 +53,7 @@ URGENCY: Final = (
     (kinds.QUEUE_PAUSED, kinds.WORKERS_PAUSED, kinds.NO_WORKER),
     (kinds.RUNNING_LONG, kinds.CUT_OFF),
     (kinds.OUTCOME_UNKNOWN,),
-    (Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
+    (kinds.TENANT_PAUSED, Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
     (kinds.LIMITS_IGNORED,),
     (kinds.QUEUE_FULL, kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
     (kinds.QUESTIONS,),
@@ -62,10 +64,12 @@ Within a group, the concern with the highest count comes first. Kinds that are n
 """
 
 
-def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
+def overview(
+    connection: sa.Connection, settings: Settings, sender: str | None = None, *, with_tenants: bool = False
+) -> Overview:
     """Return the queues, the live workers and the problems that need attention.
 
-    With `sender`, return nothing but the failures of that sender's tasks.
+    With `sender`, return nothing but the failures of that sender's tasks. `with_tenants` reads the open tasks again.
     """
     unit = Unit(connection, settings)
     if sender is not None:
@@ -90,6 +94,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     concerns = (
         *(starmap(wording.questions, facts.question_counts()) if people else ()),
         *_blocked(queues, workers, backlogs),
+        *(concern for status in queues for concern in _paused_tenants(facts, status)),
         *(LongRuns(workload).concerns() if has_running else ()),
         cut_off and wording.cut_off(cut_off, CUT_OFFS_MIN),
         *starmap(wording.held_function, held.items()),
@@ -112,7 +117,18 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     is_large = workload.last_number - workload.first_number >= LARGE_TASKS
     large = filter(None, (backlogs.summary(status, is_served=status in served) for status in queues))
     jobs = oldest_jobs(unit) if has_pending or has_running else ()
-    return Overview(facts.now, attention, tuple(queues), tuple(workers), to_deliver, is_large, tuple(large), jobs)
+    return Overview(
+        facts.now,
+        attention,
+        tuple(queues),
+        tuple(workers),
+        to_deliver,
+        is_large,
+        tuple(large),
+        jobs[:JOBS_MAX],
+        has_more_jobs=len(jobs) > JOBS_MAX,
+        tenants=busiest_tenants(unit, queues, facts.now) if with_tenants else (),
+    )
 
 
 def _urgency(concern: Concern) -> tuple[int, int]:
@@ -127,6 +143,17 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], bac
             main_key = keys[0].key if keys and 2 * keys[0].size > backlog.size else None
             command = why.command or backlogs.worker_command(status.queue)
             yield wording.blocked(status.queue, backlog.size, main_key, why._replace(command=command))
+
+
+def _paused_tenants(facts: ConcernSql, status: QueueStatus) -> Iterator[Concern]:
+    """Report the waiting tasks of the tenants that an operator has paused. Those with the fewest share one entry."""
+    pauses = status.limit.operators_pauses() if status.limit and status.waiting else {}
+    counts = count_claimable(facts.unit, status.queue, list(pauses)) if pauses else {}
+    tenants = sorted(counts, key=lambda tenant: -counts[tenant])
+    for tenant in tenants[:TENANTS_MAX]:
+        yield wording.tenant_paused(status.queue, counts[tenant], pauses[tenant], facts.now)
+    if others := tenants[TENANTS_MAX:]:
+        yield wording.more_tenants_paused(status.queue, sum(counts[tenant] for tenant in others), len(others))
 
 
 def _limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:

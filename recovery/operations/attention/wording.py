@@ -16,8 +16,10 @@ from recovery.model.failures import short_error
 from recovery.model.labels import subject_of
 from recovery.model.messages import PauseKind, QueueStatus, WorkerPause, WorkerSlots
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern
+from recovery.model.queue_limits import TenantPause
 from recovery.model.schedules import FUNCTION_PREFIX, Schedule
 from recovery.model.suggestions import is_app_known, suggested
+from recovery.model.tenants import named_tenants
 from recovery.model.workload import busy_text
 from recovery.operations.attention.backlog_queries import Backlog
 from recovery.operations.attention.concern_queries import Affected, Held, Subject
@@ -101,6 +103,20 @@ def blocked(queue: str, count: int, main_key: str | None, why: Obstacle) -> Conc
     return Concern(why.kind, count, sentence, why.command or "", queue, can_unpause=why.can_unpause)
 
 
+def tenant_paused(queue: str, count: int, pause: TenantPause, now: float) -> Concern:
+    """Describe an operator's pause of a tenant."""
+    sentence = f"{count} waiting in {queue!r}, but their tenant {pause.tenant!r} is {pause.describe(now)}"
+    command = suggested("unpause", queue, tenant=pause.tenant)
+    return Concern(kinds.TENANT_PAUSED, count, sentence, command, queue, tenant=pause.tenant, can_unpause=True)
+
+
+def more_tenants_paused(queue: str, count: int, tenant_count: int) -> Concern:
+    """Sum up the paused tenants that have no entry of their own."""
+    tenants = "1 more paused tenant" if tenant_count == 1 else f"{tenant_count} more paused tenants"
+    sentence = f"{count} waiting in {queue!r} for {tenants}"
+    return Concern(kinds.TENANT_PAUSED, count, sentence, suggested("limit", queue), queue)
+
+
 def worker_command(queue: str, slots: int | None, *, names_function: bool) -> str:
     """Return a suggested command for starting a worker on the queue."""
     code = {"app": "MODULE:APP"} if names_function else {"handler": "MODULE:FUNCTION"}
@@ -177,16 +193,18 @@ def held_function(subject: Subject, held: Held) -> Concern:
     behind = f", and {held.behind} more wait for their keys" if held.behind else ""
     share = f" ({'about ' * groups[0].is_estimate}{groups[0].count} tasks)" if groups[1:] else ""
     cause = f"{subject_of(function, queue)}: {short_error(error).rstrip('.')}{share}"
+    of_tenants = f" for {named_tenants(held.tenants)}" if held.tenants else ""
     example_id = groups[0].task_id if groups else next(iter(held.tasks.task_ids), "")
     return Concern(
         Declined.PAUSED.value,
         held.tasks.total + held.behind,
-        f"{cause}. {held.tasks.total} held by a pause{behind}, next trial {trial}. {RESUMES}",
+        f"{cause}. {held.tasks.total} held by a pause{of_tenants}{behind}, next trial {trial}. {RESUMES}",
         suggested("show", short_id(example_id)),
         queue,
         held.tasks.task_ids,
         can_unpause=True,
         function=function,
+        tenant=held.tenants[0] if len(held.tenants) == 1 else None,
     )
 
 

@@ -57,6 +57,29 @@ def _json_values(element: Any, compiler: Any, **options: Any) -> str:
     return f"json_each({array})"
 
 
+class may_select(FunctionElement[bool]):  # noqa: N801 - a SQL function
+    """The SQL condition that the role may read the table with this `quoted_name`. It is NULL for a missing table.
+
+    SQLite has no roles, so there it is always true.
+    """
+
+    type = sa.Boolean()
+    inherit_cache = True
+
+
+@compiles(may_select)
+def _may_select(element: Any, compiler: Any, **options: Any) -> str:
+    if compiler.dialect.name != "postgresql":
+        return "1"
+    return f"has_table_privilege(to_regclass({compiler.process(element.clauses, **options)}), 'SELECT')"
+
+
+def quoted_name(connection: sa.Connection, table: sa.Table) -> str:
+    """Return the name by which a connection's statements refer to a table, after any `schema_translate_map`."""
+    parts = filter(None, (connection.schema_for_object(table), table.name))
+    return ".".join(map(connection.dialect.identifier_preparer.quote_identifier, parts))
+
+
 class byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
     """A SQL function that returns the length of a string in bytes."""
 

@@ -1,5 +1,6 @@
 """Clauses 17.10 and 17.11: tenants take turns, and each runs at most `per_tenant` tasks."""
 
+import math
 import random
 import uuid
 from collections import Counter
@@ -9,12 +10,13 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Busy, InboxRepository, InvalidEnvelope, Message, QueueLimit, TaskRepository
-from recovery.model.exchange import Demand, Exchange
+from recovery.model.exchange import Action, Demand, Exchange, Update
 from recovery.model.messages import WorkerSlots
-from recovery.repositories.sql.readiness import ReadinessSql
+from recovery.repositories.sql.tasks import turns
 from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.repositories.sql.unit import Unit
 from recovery.testing import run_claimable
+from tests.contract.tasks.turns import claim_all, is_ready, letters, run_one_by_one, send
 from tests.plugins.commands import on_sqlite
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import BACKOFF_SECONDS, LEASE_SECONDS
@@ -26,35 +28,6 @@ def queue(open_queue):
     queue = open_queue(principal="shop")
     queue.limit("default", per_tenant=2)
     return queue
-
-
-def send(queue, tenants, to="default", **options):
-    """Send a task for each letter. A hyphen stands for no tenant."""
-    messages = [Message(to, {}, tenant=tenant.strip("-"), **options) for tenant in tenants]
-    return [ack.task_id for ack in queue.send_all(messages)]
-
-
-def letters(claims):
-    return "".join(claim.tenant or "-" for claim in claims)
-
-
-def claim_all(queue, *queues):
-    return queue.claim_batch("w", 100, queues or ["default"])
-
-
-def run_one_by_one(queue):
-    claims = []
-    while (claim := queue.claim("w")) is not None:
-        queue.finish(claim, None)
-        claims.append(claim)
-    return letters(claims)
-
-
-def is_ready(queue):
-    def read(connection):
-        return ReadinessSql(Unit(connection, queue.settings)).of_queues(["default"])["default"]
-
-    return queue.runtime.transactions.read(read).ready_seconds is not None
 
 
 def test_17_10_tenants_take_turns_and_each_has_its_limit(queue):
@@ -132,6 +105,28 @@ def test_17_10_a_task_that_must_run_alone_obeys_the_limit_and_stops_no_other_ten
     assert letters(exchange(is_idle=True).claims) == "b"
     queue.finish(long_run, None)
     assert [claim.task_id for claim in exchange(is_idle=True).claims] == [alone]
+
+
+@pytest.mark.parametrize("obstacle", ["limit", "pause"])
+def test_17_10_after_a_crash_no_tenant_waits_for_anothers_task_that_must_run_alone(queue, clock, obstacle):
+    def exchange(isolated_from, **options):
+        return queue.runtime.exchange(Exchange("w", [], [Demand(("default",), 9)], isolated_from, **options))
+
+    queue.limit("default", per_tenant=1)
+    _, of_b = send(queue, "ab", max_attempts=2)
+    queue.claim_batch("dies", 2)
+    clock.advance(LEASE_SECONDS)
+    queue.reconcile()
+    clock.advance(60)
+    if obstacle == "pause":
+        queue.pause("default", tenant="a")
+    else:
+        send(queue, "a", priority=9)
+        assert queue.claim("other").tenant == "a"
+    send(queue, "c")
+    assert exchange([]).claims == ()  # The next start is reserved for the task of b.
+    assert [claim.task_id for claim in exchange(["default"], is_idle=True).claims] == [of_b]
+    assert letters(exchange(["default"], is_idle=True).claims) == "c"
 
 
 def test_17_10_the_other_limits_keys_and_pauses_still_hold(queue):
@@ -222,7 +217,15 @@ def test_17_10_a_bad_limit_is_refused(queue, unchanged, value):
     assert refusal.value.field == "per_tenant"
 
 
-def test_17_10_more_delays_end_at_once_than_one_claim_handles(queue, clock):
+def test_17_10_a_delayed_flood_holds_up_no_other_tenants_delayed_task(queue, clock):
+    send(queue, "a" * 450 + "b", delay=5)
+    clock.advance(5)
+    assert letters(claim_all(queue)) == "aba"
+
+
+def test_17_10_more_delays_end_at_once_than_one_claim_handles(queue, clock, monkeypatch):
+    monkeypatch.setattr("recovery.repositories.sql.tasks.turns.ENDED_DELAYS_MAX", 200)
+    monkeypatch.setattr("recovery.repositories.sql.tasks.turns._end_delays", turns._end_delays.__wrapped__)
     send(queue, "a" * 450 + "b", delay=5)
     clock.advance(5)
     assert letters(claim for _ in range(3) for claim in claim_all(queue)) == "aab"
@@ -294,6 +297,19 @@ def test_17_8_a_flood_is_forecast_by_its_own_tenants_starts(queue, clock):
     assert overview.backlogs[0].seconds == pytest.approx(625, rel=0.2)
 
 
+def test_17_8_the_forecast_holds_between_two_tasks_of_a_capped_tenant(queue, clock):
+    send(queue, "a" * 300, reply_to=None)
+    for _ in range(24):
+        send(queue, "bcdefghijk" * 2, reply_to=None)
+        claims = claim_all(queue)
+        clock.advance(5)
+        queue.finish_batch([(claim, None) for claim in claims])
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 30, 0)])
+    between = queue.overview()
+    assert between.backlogs[0].seconds == pytest.approx(625, rel=0.2)
+    assert between.queues[0].limit.reason == "their tenants are limited to 2 at a time"
+
+
 def test_17_8_several_floods_that_have_time_enough_need_no_attention(queue, clock):
     for tenant in "abc":
         send(queue, tenant * 150, expires_in=450, reply_to=None)
@@ -330,12 +346,14 @@ class Modelled:
     is_running: bool = False
 
 
-def next_in_model(tasks, last_tenants, limit, now):
+def next_in_model(tasks, last_tenants, limit, paused_until, now):
     """Return the task whose turn it is. The empty text stands for no tenant."""
     running = Counter(task.tenant for task in tasks if task.is_running and task.tenant)
     ready = [
         task for task in tasks if not task.is_running and task.available_at <= now and running[task.tenant] < limit
     ]
+
+    ready = [task for task in ready if paused_until.get(task.tenant, 0) <= now]
 
     def order(task):
         has_had_turn = task.priority in last_tenants and task.tenant <= last_tenants[task.priority]
@@ -352,18 +370,20 @@ def test_17_10_the_order_of_claims_matches_a_model(open_queue, clock, seed):
     queue.limit("default", per_tenant=limit)
     tasks = {}
     last_tenants = {}
+    paused_until = {}
     claims = []
-    for _ in range(120):
-        action = chance.choice(["send", "send", "claim", "claim", "finish", "finish", "fail", "cancel", "wait"])
+    for _ in range(140):
+        action = chance.choice([*["send", "claim", "finish"] * 2, "fail", "cancel", "wait", "later", "pause"])
+        tenant = chance.choice(["", "a", "a", "b", "B", "é", "/", "10"])
         if action == "send":
-            tenant = chance.choice(["", "a", "a", "b", "B", "é", "/", "10"])
             options = {"priority": chance.choice([0, 0, 5]), "delay": chance.choice([0, 0, 3]), "max_attempts": 999}
             for ack in queue.send_all([Message("default", {}, tenant=tenant, **options)] * chance.randint(1, 5)):
                 tasks[ack.task_id] = Modelled(ack.task_id, tenant, options["priority"], clock.now + options["delay"])
         elif action == "claim":
             count = chance.choice([1, 1, 3, 20])
             expected = []
-            while len(expected) < count and (task := next_in_model(tasks.values(), last_tenants, limit, clock.now)):
+            model = (tasks.values(), last_tenants, limit, paused_until, clock.now)
+            while len(expected) < count and (task := next_in_model(*model)):
                 task.is_running = True
                 last_tenants[task.priority] = task.tenant
                 expected.append(task.task_id)
@@ -372,15 +392,33 @@ def test_17_10_the_order_of_claims_matches_a_model(open_queue, clock, seed):
             claims += claimed
         elif action == "wait":
             clock.advance(1)
+        elif action == "pause":
+            toggle_pause(queue, tenant or "a", paused_until, clock.now)
         elif claims:
-            claim = claims.pop(chance.randrange(len(claims)))
-            if action == "fail":
-                queue.fail(claim, "no", delay=2)
-                tasks[claim.task_id].is_running = False
-                tasks[claim.task_id].available_at = clock.now + 2
-            elif action == "finish":
-                queue.finish(claim, None)
-                del tasks[claim.task_id]
-            else:
-                queue.cancel(claim.task_id)
-                del tasks[claim.task_id]
+            end_attempt(queue, claims.pop(chance.randrange(len(claims))), action, tasks, paused_until)
+
+
+def toggle_pause(queue, tenant, paused_until, now):
+    if paused_until.pop(tenant, 0) > now:
+        assert queue.unpause("default", tenant=tenant)
+    else:
+        queue.pause("default", tenant=tenant)
+        paused_until[tenant] = math.inf
+
+
+def end_attempt(queue, claim, action, tasks, paused_until):
+    task = tasks[claim.task_id]
+    task.is_running = False
+    task.available_at = queue.settings.clock.now + 2
+    if action == "fail":
+        queue.fail(claim, "no", delay=2)
+    elif action == "later":
+        queue.runtime.exchange(Exchange("w", [Update(claim, Action.RELEASE, began=False, delay=2, tenant_hold=2)]))
+        if task.tenant:
+            paused_until[task.tenant] = max(paused_until.get(task.tenant, 0), task.available_at)
+    elif action == "finish":
+        queue.finish(claim, None)
+        del tasks[claim.task_id]
+    else:
+        queue.cancel(claim.task_id)
+        del tasks[claim.task_id]

@@ -172,6 +172,7 @@ def test_tenants_take_turns_and_one_without_quota_holds_up_no_other(project):
     send_mails(project, response, example("limits", "recovery.Later"), "note('turns', org_id)")
     project.wait(left=PER_TENANT)
     assert [task.payload["mail_id"] for task in project.tasks(state="open")] == list(range(PER_TENANT))
+    assert sum(task.fence for task in project.tasks(state="open")) <= 4  # Only those under way were refused.
     assert project.queue.count_tasks(state="done") == COUNT - PER_TENANT
     assert len(set(notes("turns")[: 2 * TENANTS])) == TENANTS - 1
 

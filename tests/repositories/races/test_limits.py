@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Busy, Message, Queue
+from recovery.model.exchange import LOCKED, Action, Exchange, Update
 from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import LEASE_SECONDS
@@ -88,3 +89,26 @@ def test_17_2_the_claim_of_an_isolated_task_begins_after_its_wait_for_the_limit(
         sa.event.listen(engine, "before_cursor_execute", wait_at_the_limits_lock)
         Worker(queue, lambda _, claim: claim.lease_until - 60).run(drain=True)
         assert queue.task(task_id).result >= waits_ended_at[0] - 0.001
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_17_12_a_claim_obeys_the_pause_that_it_has_waited_for(queue, other, race, commit):
+    queue.limit("default", per_tenant=1)
+    queue.send("default", {}, tenant="a")
+    _, claim = race(lambda methods: methods.pause("default", tenant="a"), lambda: other.claim("b"), commit=commit)
+    assert ((claim or other.claim("b")) is None) == commit
+
+
+@pytest.mark.parametrize("rounds", ROUNDS)
+def test_17_12_a_handlers_pause_and_its_free_place_appear_together(queue, other, rival, clock, rounds):
+    queue.limit("default", per_tenant=1)
+    queue.send_all([Message("default", {}, tenant="a", max_attempts=1)] * 2)
+    for _ in range(rounds):
+        update = Update(queue.claim("a"), Action.RELEASE, began=False, delay=1, tenant_hold=1)
+
+        def release(update=update):
+            while queue.runtime.exchange(Exchange("a", [update])).updated[0].state == LOCKED:
+                pass
+
+        assert rival.at_once(release, lambda: other.claim("b")) == (None, None)
+        clock.advance(1)

@@ -22,6 +22,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.workload import slots_of
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.limits.start_limits import LimitRow, LimitSql, TenantUsage
 from recovery.repositories.sql.rows import Row
@@ -37,13 +38,16 @@ from recovery.repositories.sql.tasks.claimable import (
     search_rows,
     skipping_locked,
 )
+from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
-from recovery.storage.backends.sql import is_any, json_values
+from recovery.storage.backends.sql import is_any, json_values, unindexed_number
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import DELAYED_GROUP, TENANT_GROUP, Tables, in_state, turn_group, turn_priority
 
 REGROUPED_MAX: Final = 200
-"""The most tasks of each kind and priority that one claim puts into their tenants' groups."""
+"""The most tasks of each priority that one claim adds to the index."""
+ENDED_DELAYS_MAX: Final = 10_000
+"""The most delayed tasks of each priority that one claim puts into their tenants' groups."""
 QUEUE: Final = sa.bindparam("of_queue", type_=sa.Text)
 PRIORITY: Final = sa.bindparam("of_priority", type_=sa.Integer)
 
@@ -97,13 +101,22 @@ class TurnSql(Sql):
         return sum(map(self._usage.starts, tenants))
 
     def held_back_tenants(self, seconds: float) -> list[str | None]:
-        """Return the tenants that wait for their limit, or none if another tenant has waited for `seconds`."""
-        held_back: list[str | None] = []
+        """Return the tenants that wait for their limit or a pause, or none if another has waited for `seconds`.
+
+        A tenant that is between two tasks waits for its limit too, if the idle slots are enough to reach it.
+        """
+        held_back: set[str | None] = set()
+        late: set[str | None] = set()
         for level in self._priorities():
-            if self._waiting(level.priority, self._next_tenants(level.priority, REGROUPED_MAX), seconds):
-                return []
-            held_back += self._waiting(level.priority, self._usage.full_tenants(), 0.0)
-        return held_back
+            late.update(self._waiting(level.priority, self._next_tenants(level.priority, REGROUPED_MAX), seconds))
+            held_back.update(self._waiting(level.priority, self._usage.stopped_tenants(), 0.0))
+        if late and sum(map(self._usage.starts, late)) > min(self._idle_slots(), self._limit.starts()):
+            return []
+        return list(held_back | late)
+
+    def _idle_slots(self) -> int:
+        slots = slots_of(self._limit.queue, WorkerSql(self.unit).seen())
+        return 0 if slots is None else slots.count - slots.busy
 
     def _waiting(self, priority: int, tenants: list[str | None], seconds: float) -> list[str | None]:
         parameters = self._parameters(priority) | {"groups": _groups(tenants), "seconds": seconds}
@@ -135,11 +148,11 @@ class TurnSql(Sql):
         return []
 
     def _next_tenants(self, priority: int, count: int) -> list[str | None]:
-        """Return the next tenants that have tasks and are below their limit, in the order of their turns."""
+        """Return the next tenants that have tasks and may start one, in the order of their turns."""
         last_tenants = self._limit.last_tenants()
         after = _group_of(last_tenants[str(priority)]) if str(priority) in last_tenants else DELAYED_GROUP
-        full = _groups(self._usage.full_tenants())
-        parameters = self._parameters(priority) | {"after": after, "groups": full, "limit": count}
+        stopped = _groups(self._usage.stopped_tenants())
+        parameters = self._parameters(priority) | {"after": after, "groups": stopped, "limit": count}
         return [row.tenant or None for row in self.fetch(TenantRow, _next_tenants(self.tables), **parameters)]
 
     def _parameters(self, priority: int) -> dict[str, Any]:
@@ -152,12 +165,20 @@ def free_places(unit: Unit, limit: LimitRow) -> int:
 
 
 def held_back_tenants(unit: Unit, queue: str, seconds: float) -> list[str | None]:
-    """Return the tenants whose tasks wait for their limit, unless another tenant's task has waited for `seconds`."""
+    """Return the tenants that wait for their limit or a pause, unless another's task has waited for `seconds`."""
     limits = LimitSql(unit)
     row = limits.of_queues([queue]).get(queue)
     if row is None or not row.per_tenant:
         return []
     return TurnSql(unit, row, limits.tenant_usage(row)).held_back_tenants(seconds)
+
+
+def count_claimable(unit: Unit, queue: str, tenants: list[str]) -> dict[str, int]:
+    """Count the claimable tasks of those of these tenants that have any, without reading the other tenants' groups."""
+    groups = json.dumps([DELAYED_GROUP, *map(_group_of, tenants)])
+    rows = Sql(unit).execute(_claimable_counts(unit.settings.tables), of_queue=queue, groups=groups)
+    counts = {row.tenant: row.total for row in rows}
+    return {tenant: counts[tenant] for tenant in tenants if tenant in counts}
 
 
 def _group_of(tenant: str | None) -> str:
@@ -203,21 +224,22 @@ def _priorities(tables: Tables) -> sa.Executable:
     ).where(is_unpaused(tables, QUEUE), newest.scalar_subquery().is_not(None))
 
 
-def _marked_as_seen(tasks: sa.Table, rows: sa.Select[Any]) -> sa.Update:
+def _marked_as_seen(tasks: sa.Table, rows: sa.Select[Any], count: int) -> sa.Update:
     """Build the UPDATE that puts the first of these claimable tasks into their tenants' groups."""
-    numbers = skipping_locked(rows.limit(REGROUPED_MAX)).scalar_subquery()
+    numbers = skipping_locked(rows.limit(count)).scalar_subquery()
     return sa.update(tasks).where(is_any(tasks.c.number, numbers)).values(seen_available_at=tasks.c.available_at)
 
 
 @cache
 def _end_delays(tables: Tables) -> sa.Executable:
-    return _marked_as_seen(tables.tasks, _claimable_in(tables.tasks.alias("t"), PRIORITY, DELAYED_GROUP))
+    delayed = _claimable_in(tables.tasks.alias("t"), PRIORITY, DELAYED_GROUP)
+    return _marked_as_seen(tables.tasks, delayed, ENDED_DELAYS_MAX)
 
 
 @cache
 def _index_oldest(tables: Tables) -> sa.Executable:
     oldest = in_claim_order(tables.tasks.alias("t"), QUEUE, PRIORITY, has_bookmark=False)
-    return _marked_as_seen(tables.tasks, oldest).where(tables.tasks.c.seen_available_at.is_(None))
+    return _marked_as_seen(tables.tasks, oldest, REGROUPED_MAX).where(tables.tasks.c.seen_available_at.is_(None))
 
 
 @cache
@@ -247,6 +269,21 @@ def _waiting_tenants(tables: Tables) -> sa.Executable:
     group = _listed_groups().c.value
     since = _claimable_in(tasks, PRIORITY, group).with_only_columns(tasks.c.available_at).limit(ONE).scalar_subquery()
     return sa.select(_tenant_of(group)).where(since <= NOW_ONCE - sa.bindparam("seconds", type_=sa.Double))
+
+
+@cache
+def _claimable_counts(tables: Tables) -> sa.Executable:
+    """Build the query that counts the claimable tasks in `:groups` by tenant."""
+    tasks: Any = tables.tasks.alias("t")
+    rows = sa.select(tasks.c.tenant, sa.func.count().label("total")).where(
+        in_state(tasks, states.PENDING),
+        tasks.c.seen_available_at.is_not(None),
+        tasks.c.queue == QUEUE,
+        is_any(turn_priority(tasks), sa.select(_each_priority()).scalar_subquery()),
+        is_any(turn_group(tasks), sa.select(_listed_groups().c.value).scalar_subquery()),
+        unindexed_number(tasks.c.available_at) <= NOW_ONCE,
+    )
+    return rows.group_by(tasks.c.tenant)
 
 
 def _tenant_of(group: Any) -> sa.Label[str]:

@@ -1,0 +1,62 @@
+"""List the tenants that have the most waiting tasks (clause 17.13)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import cache
+from typing import Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.model.messages import QueueStatus
+from recovery.model.overview import TenantStatus
+from recovery.repositories.sql.common import Sql, is_among
+from recovery.repositories.sql.retries.put_off import waiting_since
+from recovery.repositories.sql.unit import Unit
+from recovery.storage.backends.sql import unindexed_text
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import Tables, in_state
+
+TENANTS_MAX: Final = 5
+
+
+def busiest_tenants(unit: Unit, queues: Sequence[QueueStatus], now: float) -> tuple[TenantStatus, ...]:
+    """Return the first five tenants of each queue with a `per_tenant` limit. This reads the open tasks once."""
+    limits = {
+        status.queue: status.limit
+        for status in queues
+        if status.limit and status.limit.per_tenant and status.waiting + status.running
+    }
+    rows = Sql(unit).execute(_busiest(unit.settings.tables), queues=json.dumps(list(limits))).all() if limits else []
+    tenants = []
+    for row in rows:
+        limit = limits[row.queue]
+        is_at_limit = row.tenant is not None and row.running >= limit.per_tenant
+        paused = next((pause.describe(now) for pause in limit.paused_tenants if pause.tenant == row.tenant), None)
+        tenants.append(
+            TenantStatus(row.queue, row.tenant, row.waiting, row.running, row.oldest_at, is_at_limit, paused)
+        )
+    return tuple(tenants)
+
+
+@cache
+def _busiest(tables: Tables) -> sa.Executable:
+    tasks = tables.tasks
+    is_claimed = in_state(tasks, states.RUNNING) & (tasks.c.lease_until > NOW_ONCE)
+    is_waiting = ~is_claimed & (tasks.c.available_at <= NOW_ONCE)
+    counts = sa.select(
+        *tasks.c["queue", "tenant"],
+        sa.func.count().filter(is_waiting).label("waiting"),
+        sa.func.count().filter(is_claimed).label("running"),
+        sa.func.min(waiting_since(tables)).filter(is_waiting).label("oldest_at"),
+    ).where(in_state(tasks, *states.TASK_ACTIVE), is_among(unindexed_text(tasks.c.queue), "queues", is_one=False))
+    groups = counts.group_by(tasks.c.queue, tasks.c.tenant).subquery().c
+    rank = sa.func.row_number().over(
+        partition_by=(groups.queue, groups.tenant.is_(None)),
+        order_by=(groups.waiting.desc(), groups.running.desc(), groups.oldest_at, groups.tenant),
+    )
+    ranked = sa.select(*groups, rank.label("rank")).where(groups.waiting + groups.running > 0).subquery().c
+    first = sa.select(*ranked).where(ranked.rank <= TENANTS_MAX)
+    return first.order_by(ranked.queue, ranked.tenant.is_(None), ranked.rank)
