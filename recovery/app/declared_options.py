@@ -13,10 +13,15 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import signature_of
 from recovery.model.messages import as_seconds
 from recovery.model.options import DEBOUNCE, OPTIONS, REPLACE
+from recovery.storage.log import warn_once
 
 DECLARED_OPTIONS: Final = ("tenant", "key", "if_open", "delay")
 FromArguments = str | Callable[..., Any]
 """A template such as `"{org_id}"`, or a function of a task's arguments."""
+NO_KEY: Final = (
+    "{function} was sent without its key and if_open, because the argument {argument} in the key's template is None. "
+    "To decide that yourself, give key= a function: it returns a text to keep the key, or None to drop it silently."
+)
 _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
@@ -61,8 +66,11 @@ class DeclaredOptions:
         return options
 
     def _compute(self, option: str, arguments: Mapping[str, Any]) -> Any:
-        value = _plain(self._computed[option](arguments))
+        compute = self._computed[option]
+        value = _plain(compute(arguments))
         if value is None:
+            if option == "key" and isinstance(compute, _Template):
+                warn_once(NO_KEY.format(function=self._function_name, argument=compute.first_none(arguments)))
             return None
         if option == "key" and (type(value) is int or isinstance(value, UUID)):
             value = str(value)
@@ -97,9 +105,13 @@ class _Template:
         self._names = [str(name) for name, _, _ in fields]
         _check_names(self._names, parameters)
 
+    def first_none(self, arguments: Mapping[str, Any]) -> str | None:
+        """Return the first of the template's names whose argument is None, if there is one."""
+        return next((name for name in self._names if _plain(arguments[name]) is None), None)
+
     def __call__(self, arguments: Mapping[str, Any]) -> str | None:
         values = {name: _plain(arguments[name]) for name in self._names}
-        return None if any(value is None for value in values.values()) else self._text.format_map(values)
+        return None if self.first_none(arguments) else self._text.format_map(values)
 
 
 class _Function:

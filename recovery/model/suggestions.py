@@ -6,14 +6,19 @@ People and agents paste these into a shell, so every name in them is quoted to p
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 from recovery import system
 from recovery.model.encoding.display import printable
 
 _database: list[dict[str, str | None]] = [{}]
 """A stack of options such as `--url` that select the database. The last entry is added to suggested commands."""
+_app_queues: list[Collection[str] | None] = [None]
+"""A stack of the queues of the App that the running command has loaded."""
+_own_options: ContextVar[Mapping[str, str | None] | None] = ContextVar("recovery.suggested_options", default=None)
+"""The options that take the place of `_database` outside a command, where one process can have several queues."""
 
 
 def suggested(command: str, *arguments: str, **options: str | bool | None) -> str:
@@ -22,7 +27,8 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
     `command` is trusted, and is not quoted. An option that is True becomes a flag; None and False are omitted. For
     example, `suggested("list", state="failed", queue="a b")` returns `recovery list --state failed --queue 'a b'`.
     """
-    options |= {name: value for name, value in _database[-1].items() if name not in options}
+    database = _database[-1] or _own_options.get() or {}
+    options |= {name: value for name, value in database.items() if name not in options}
     flags = []
     for name, value in options.items():
         flag = "--" + name.replace("_", "-")
@@ -43,6 +49,11 @@ def suggested_url() -> str | None:
 def is_app_known() -> bool:
     """Return whether the user named an App with `--app` or RECOVERY_APP, so that suggested commands can rely on it."""
     return "app" in _database[-1]
+
+
+def app_queues() -> Collection[str] | None:
+    """Return the queues of the App that the user has named, or None if there is no such App."""
+    return _app_queues[-1]
 
 
 def for_this_database(sentence: str) -> str:
@@ -66,10 +77,22 @@ def in_quotes(name: str) -> str:
 
 
 @contextmanager
-def suggesting(options: dict[str, str | None]) -> Iterator[None]:
+def suggesting(options: dict[str, str | None], queues_of_app: Collection[str] | None = None) -> Iterator[None]:
     """Add options such as `--url` to the commands that errors and reports suggest during this block, in all threads."""
     _database.append(options)
+    _app_queues.append(queues_of_app)
     try:
         yield
     finally:
         _database.pop()
+        _app_queues.pop()
+
+
+@contextmanager
+def suggesting_by_default(options: Mapping[str, str | None]) -> Iterator[None]:
+    """Add options to the commands that this thread suggests during the block, unless a command has set its own."""
+    token = _own_options.set(options)
+    try:
+        yield
+    finally:
+        _own_options.reset(token)

@@ -143,8 +143,13 @@ def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool 
     if size_bytes is None:  # Raise outside the `except` block, so that `__context__` does not expose the text.
         raise _refusal(field, "must not contain lone surrogates")
     if size_bytes > bytes_max:
-        raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
+        raise _too_large(field, bytes_max)
     return text
+
+
+def _too_large(field: str, bytes_max: int) -> RecoveryError:
+    remedy = ". Store a file or other large data in a row of your own, and send its id" if field == "payload" else ""
+    return _refusal(field, f"must have at most {bytes_max} bytes as JSON{remedy}", bytes_max)
 
 
 def without_models(value: object, field: str, *, is_payload: bool = False) -> Any:
@@ -176,7 +181,7 @@ def _check_json(value: object, field: str, bytes_max: int) -> bool:
             if count + len(members) > JSON_VALUES_MAX:
                 raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
         if characters > bytes_max:
-            raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
+            raise _too_large(field, bytes_max)
         if not members:
             return False
         level = members

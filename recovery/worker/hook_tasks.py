@@ -17,6 +17,7 @@ from recovery.app.task_functions import TaskFunction
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Failed
 from recovery.model.chunks import current_payload
+from recovery.model.exchange import HOOK_QUEUE_SUFFIX
 from recovery.model.messages import Claim, Task
 from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.public import UnitRunner
@@ -27,7 +28,6 @@ from recovery.repositories.sql.tasks.abandoned import (
     hook_depth,
     hook_message_id,
 )
-from recovery.worker.execution.hook_turns import HOOK_QUEUE_SUFFIX
 from recovery.worker.loop import NO_ANSWER, logger
 
 SEARCH_SECONDS: Final = 5.0

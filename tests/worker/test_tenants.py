@@ -192,6 +192,20 @@ def test_4_47_a_declared_debounce_gives_way(shop, using, user_id, expected):
     assert not shop.send(message).duplicate
 
 
+def test_4_47_a_template_that_gives_no_key_warns_once(caplog):
+    def export(org_id, project=None):
+        pass
+
+    by_function = App().task(export, key=lambda project: project, if_open="unique", tenant="{project}")
+    by_template = App().task(export, key="export:{org_id}:{project}", if_open="unique")
+    by_function.message(7)
+    by_template.message(7, "plans")
+    by_template.using(key=None).message(7)
+    assert not caplog.text
+    assert [options_of(by_template.message(org_id)) for org_id in (7, 8)] == [{}, {}]
+    assert caplog.text.count("export was sent without its key and if_open, because the argument project") == 1
+
+
 def test_4_47_a_function_may_return_a_number_or_an_enum_member():
     export = App().task(lambda order: None, name="export", key=lambda order: order, tenant=lambda: Plan.FREE)
     assert options_of(export.message(7)) == {"key": "7", "tenant": "free"}

@@ -74,6 +74,8 @@ class AppPlace(NamedTuple):
     """The URL with the `connect_args` of the App's engine added. It is None if no engine of the App matches `url`."""
     needs_app: bool = False
     """Whether the App's code supplies TLS settings or credentials that cannot be expressed in a URL."""
+    queues: tuple[str, ...] | None = None
+    """The App's queues, for the advice of commands other than `work`."""
 
 
 class ServedApp:
@@ -296,7 +298,7 @@ def place_of_app(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:
     if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
         used_url = without_secrets(place.url)
         warn_once(f"The App sends its tasks to {without_secrets(own_url)}, but this command uses {used_url}.")
-    return place
+    return place._replace(queues=tuple(app.routes))
 
 
 def place_of_app_in_subprocess(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:

@@ -143,7 +143,7 @@ class LooseConversion(Conversion):
             return data.decode()
         raise InvalidEnvelope(
             f"{self._field} has bytes that are not text in UTF-8. Annotate binary data as pydantic.Base64Bytes, or "
-            "store it elsewhere and give its name.",
+            "store it in a row of your own, and send its id.",
             field=self._field,
         )
 

@@ -20,10 +20,10 @@ from recovery.operations.attention import wording
 from recovery.operations.attention.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.attention.concern_queries import ConcernSql, Subject
 from recovery.operations.attention.obstacles import obstacle
+from recovery.operations.busiest_tenants import TENANTS_MAX, busiest_tenants
 from recovery.operations.jobs import JOBS_MAX, oldest_jobs
 from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
-from recovery.operations.tenants import TENANTS_MAX, busiest_tenants
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
 from recovery.repositories.sql.tasks.turns import count_claimable

@@ -11,14 +11,14 @@ from recovery import system
 from recovery.model import overview as kinds
 from recovery.model import states
 from recovery.model.durations import ago
-from recovery.model.exchange import Declined
+from recovery.model.exchange import HOOK_QUEUE_SUFFIX, Declined
 from recovery.model.failures import short_error
 from recovery.model.labels import subject_of
 from recovery.model.messages import PauseKind, QueueStatus, WorkerPause, WorkerSlots
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern
 from recovery.model.queue_limits import TenantPause
 from recovery.model.schedules import FUNCTION_PREFIX, Schedule
-from recovery.model.suggestions import is_app_known, suggested
+from recovery.model.suggestions import app_queues, is_app_known, suggested
 from recovery.model.tenants import named_tenants
 from recovery.model.workload import busy_text
 from recovery.operations.attention.backlog_queries import Backlog
@@ -45,7 +45,8 @@ STEP_WARNINGS: Final = {
 }
 NEEDS_OTHER_CODE: Final = (
     "Once a worker has the new code, it runs them within ten minutes. If the code is already the newest, add a removed "
-    "parameter again with a default, or give a renamed function its old name as an alias"
+    "parameter again with a default, or give a renamed function its old name as an alias. If the function has moved to "
+    "another queue, add the old one to its other_queues"
 )
 RESUMES: Final = "Fix the cause, and they resume by themselves"
 
@@ -100,6 +101,8 @@ def blocked(queue: str, count: int, main_key: str | None, why: Obstacle) -> Conc
     """Describe a backlog that no worker is claiming from."""
     about_key = "" if main_key is None else f", most of them for the key {main_key!r}"
     sentence = f"{count} waiting in {queue!r}{about_key}, but {why.reason}"
+    if why.kind == kinds.NO_WORKER and _app_lacks(queue):
+        sentence += f", and the App does not have it. If a function has moved, add {queue!r} to its other_queues"
     return Concern(why.kind, count, sentence, why.command or "", queue, can_unpause=why.can_unpause)
 
 
@@ -118,11 +121,18 @@ def more_tenants_paused(queue: str, count: int, tenant_count: int) -> Concern:
 
 
 def worker_command(queue: str, slots: int | None, *, names_function: bool) -> str:
-    """Return a suggested command for starting a worker on the queue."""
+    """Return a suggested command for starting a worker on the queue. If the App lacks it, list its tasks instead."""
+    if _app_lacks(queue):
+        return suggested("list", state=states.OPEN, queue=queue)
     code = {"app": "MODULE:APP"} if names_function else {"handler": "MODULE:FUNCTION"}
     return suggested(
         "work", queue=queue, slots=None if slots is None else str(slots), **({} if is_app_known() else code)
     )
+
+
+def _app_lacks(queue: str) -> bool:
+    queues = app_queues()
+    return queues is not None and queue not in queues and queue.removesuffix(HOOK_QUEUE_SUFFIX) not in queues
 
 
 def will_expire(queue: str, backlog: Backlog, count: int, rate: float) -> str:

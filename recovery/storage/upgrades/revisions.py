@@ -22,7 +22,7 @@ from alembic.script import Script, ScriptDirectory
 
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.backends.postgresql import migrations as postgresql_migrations
-from recovery.storage.database import explain_lost_revision
+from recovery.storage.database import explain_lost_revision, migrate_command_on
 from recovery.storage.moves import marks
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.upgrades import alembic_internals, first_release
@@ -232,7 +232,7 @@ def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
     if name := connection.scalar(referring, {"tasks": tables.tasks.name, "inbox": tables.inbox.name}):
         raise Misconfigured(
             f"The upgrade has to replace a table that {name} refers to, and this connection enforces foreign keys. "
-            "Nothing was changed. Run first: recovery migrate"
+            f"Nothing was changed. Run first: {migrate_command_on(connection, tables)}"
         )
 
 

@@ -8,10 +8,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from recovery.model.exchange import STARTS_BETWEEN_HOOKS, Exchange, Exchanged
+from recovery.model.exchange import HOOK_QUEUE_SUFFIX, STARTS_BETWEEN_HOOKS, Exchange, Exchanged
 from recovery.model.validation import BATCH_MAX
 
-HOOK_QUEUE_SUFFIX: Final = ".abandoned"
 TURN_SECONDS_MAX: Final = 5.0
 
 

@@ -73,12 +73,12 @@ def export(user_id: int):
     ("option", "value", "remedy"),
     [
         ("countdown", 3, "delay="),
-        ("queue", "mail", r"@app\.task\(queue="),
-        ("to", "mail", r"@app\.task\(queue="),
+        ("queue", "mail", "other_queues="),
+        ("to", "mail", "Use queue="),
         ("max_retries", 2, "max_attempts="),
         ("run_at", timedelta(minutes=1), "timedelta as delay="),
         ("deadline", timedelta(minutes=1), "timedelta as expires_in="),
-        ("priorty", 1, "options are message_id, .*priority"),
+        ("priorty", 1, "options are queue, message_id, .*priority"),
     ],
 )
 def test_4_20_using_names_the_right_option(option, value, remedy):

@@ -444,3 +444,9 @@ def test_4_20_a_set_is_sorted_unless_it_has_its_own_serializer():
     names = list("abcdefgh")
     data = echo(Ordered).message(Ordered(paths=names, decorated=names, annotated=names)).payload["data"]
     assert data == {"paths": names, "decorated": names[::-1], "annotated": names[::-1]}
+
+
+def test_a_payload_that_is_too_large_says_where_to_put_a_file(open_queue):
+    scan = App().task(lambda data: None, name="scan")
+    with pytest.raises(InvalidEnvelope, match="in a row of your own, and send its id"):
+        open_queue(principal="shop").send(scan.message("x" * 2_000_000))

@@ -375,3 +375,35 @@ def test_only_approved_commits_are_published(project):
                 unanswered -= 1
     project.wait()
     assert project.results(acks) == [None if number in BAD else {"commit": number} for number in FEW]
+
+
+def test_each_upload_is_scanned_and_deleted(project):
+    uploads = """
+    uploads = sa.Table(
+        "uploads", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), sa.Column("data", sa.LargeBinary)
+    )
+    app = recovery.App(session=Session, principal="shop")
+    count_pages = len
+    """
+    jobs = project.load("jobs", SESSION, uploads, example("handlers", "def upload"))
+    jobs.uploads.create(project.queue.engine)
+    project.work("--app jobs:app")
+
+    def upload(number):
+        with jobs.Session.begin() as session:
+            return jobs.upload(session, b"\xff" * (2_000_000 if number == 0 else number))
+
+    acks = project.in_threads(upload)
+    project.finish()
+    assert project.results(acks) == [2_000_000, *NUMBERS[1:]]
+    assert project.sql("SELECT id FROM uploads") == []
+
+
+def test_each_notification_runs_in_the_queue_that_its_sender_chose(project):
+    jobs = project.load("jobs", APP, "send_sms = str", example("handlers", "def notify"))
+    project.work("--app jobs:app --queue sms")
+    project.work("--app jobs:app --queue urgent")
+    acks = project.in_threads(lambda number: jobs.notify(number, is_urgent=number % 10 == 0))
+    project.finish()
+    assert project.results(acks) == list(map(str, NUMBERS))
+    assert [task.payload["notification_id"] % 10 for task in project.tasks(queue="urgent")] == [0] * (COUNT // 10)
