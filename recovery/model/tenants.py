@@ -15,6 +15,8 @@ from recovery.model.validation import KEY_BYTES_MAX, checked_text
 NO_TENANT: Final = ""
 """The value with which a sender says that a message has no tenant, and must not inherit one."""
 NAMED_MAX: Final = 5
+FOR_TENANT: Final = " for the tenant "
+"""Marks a worker's reason for putting a task off, if the pause applies only to the task's tenant."""
 running_tenant: Final[ContextVar[str | None]] = ContextVar("recovery.running_tenant", default=None)
 """The tenant that the messages of the running task inherit. The worker sets it."""
 

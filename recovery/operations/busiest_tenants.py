@@ -13,6 +13,7 @@ from recovery.model import states
 from recovery.model.messages import QueueStatus
 from recovery.model.overview import TenantStatus
 from recovery.repositories.sql.common import Sql, is_among
+from recovery.repositories.sql.messages.keys import waits_for_key
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.sql import unindexed_text
@@ -27,7 +28,7 @@ def busiest_tenants(unit: Unit, queues: Sequence[QueueStatus], now: float) -> tu
     limits = {
         status.queue: status.limit
         for status in queues
-        if status.limit and status.limit.per_tenant and status.waiting + status.running
+        if status.limit and status.limit.per_tenant and status.waiting + status.running + status.blocked
     }
     rows = Sql(unit).execute(_busiest(unit.settings.tables), queues=json.dumps(list(limits))).all() if limits else []
     tenants = []
@@ -46,13 +47,21 @@ def _busiest(tables: Tables) -> sa.Executable:
     tasks = tables.tasks
     is_claimed = in_state(tasks, states.RUNNING) & (tasks.c.lease_until > NOW_ONCE)
     is_waiting = ~is_claimed & (tasks.c.available_at <= NOW_ONCE)
-    counts = sa.select(
+    facts = sa.select(
         *tasks.c["queue", "tenant"],
-        sa.func.count().filter(is_waiting).label("waiting"),
-        sa.func.count().filter(is_claimed).label("running"),
-        sa.func.min(waiting_since(tables)).filter(is_waiting).label("oldest_at"),
-    ).where(in_state(tasks, *states.TASK_ACTIVE), is_among(unindexed_text(tasks.c.queue), "queues", is_one=False))
-    groups = counts.group_by(tasks.c.queue, tasks.c.tenant).subquery().c
+        is_claimed.label("is_claimed"),
+        sa.case((is_waiting, waiting_since(tables))).label("waiting_since"),
+    ).where(is_among(unindexed_text(tasks.c.queue), "queues", is_one=False))
+    # The conditions are separate so that each can use an index.
+    conditions = (in_state(tasks, *states.TASK_ACTIVE), waits_for_key(tasks, NOW_ONCE))
+    rows = sa.union_all(*map(facts.where, conditions)).subquery().c
+    counts = sa.select(
+        *rows["queue", "tenant"],
+        sa.func.count(rows.waiting_since).label("waiting"),
+        sa.func.count().filter(rows.is_claimed).label("running"),
+        sa.func.min(rows.waiting_since).label("oldest_at"),
+    )
+    groups = counts.group_by(rows.queue, rows.tenant).subquery().c
     rank = sa.func.row_number().over(
         partition_by=(groups.queue, groups.tenant.is_(None)),
         order_by=(groups.waiting.desc(), groups.running.desc(), groups.oldest_at, groups.tenant),

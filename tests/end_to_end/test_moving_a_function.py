@@ -62,17 +62,17 @@ def test_each_task_and_each_tick_runs_once(command):
 
     def start_flow(event):
         task_id = queue.send("flows", {"recovery:function": "flow", "event": event}).task_id
-        wait_for(lambda: len(queue.steps(task_id)) == 2)
+        wait_for(lambda: len(queue.explain(task_id).steps) == 2)
 
     def finish_flow(event):
-        queue.emit("flows", event)
+        queue.emit(event, to="flows")
         wait_for(lambda: queue.count_tasks(state="open") == 0)
 
     with Queue.open(command.url, principal="shop") as queue:
         old = command.start("work", "--app", save(command, BEFORE))
         for before, place in itertools.pairwise([BEFORE, PREPARED, MOVED, AFTER, MOVED, PREPARED, BEFORE]):
             if "other_queues" not in place:
-                assert command.run("doctor", "--app", save(command, place)).code == 1
+                assert command.run("doctor", "--app", save(command, place)).code == 2
                 finish_flow(place["queue"])
                 assert command.run("doctor", "--app", save(command, place)).code == 0
             elif "other_queues" in before:
@@ -86,7 +86,7 @@ def test_each_task_and_each_tick_runs_once(command):
         wait_for(lambda: queue.count_tasks(state="open") == 0)
         tasks = queue.tasks(function="deliver", limit=1000)
         assert queue.count_tasks() == queue.count_tasks(state="done")
-        assert [task.result for task in queue.tasks(queue="flows")] == [[-1, -2]] * 2
+        assert [task.result for task in queue.tasks(function="flow")] == [[-1, -2]] * 2
         runs = Counter((command.folder / "runs").read_text().split())
         assert (len(runs), set(runs.values())) == (next(numbers) + 4, {1})
         assert {task.queue for task in tasks} == {"default", "sms"}

@@ -18,11 +18,11 @@ from recovery.operations.sampling import Sample, complete_sample, is_in_share, i
 from recovery.operations.workload_statistics import WorkloadSql
 from recovery.repositories.sql.common import Sql, cached_alias, first_by
 from recovery.repositories.sql.entries import TASK, EntryKind
-from recovery.repositories.sql.messages.keys import SEPARATOR
+from recovery.repositories.sql.messages.keys import SEPARATOR, waits_for_key
 from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunSql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.lists import function_name
-from recovery.repositories.sql.tasks.turns import held_back_tenants
+from recovery.repositories.sql.tasks.turns import count_claimable, held_back_tenants
 from recovery.storage.backends.sql import is_same, rounded_down, unindexed_number, unindexed_text
 from recovery.storage.schema import in_state
 
@@ -53,6 +53,8 @@ class Backlog(NamedTuple):
     """The lowest number and the earliest deadline among its blocked tasks."""
     tenants: Sequence[str | None] = ()
     """The tenants that are paused or at their limit, if the backlog is theirs. Others' starts do not shorten it."""
+    is_paused: bool = False
+    """Whether most of it waits for an operator to unpause its tenants, so that no rate says when it ends."""
 
 
 class BacklogSql(Sql):
@@ -63,6 +65,8 @@ class BacklogSql(Sql):
         self._workload = workload
         self.now = workload.now
         self._by_queue: dict[str, list[Backlog]] = {}
+        self._paused_claimable: dict[str, dict[str, int]] = {}
+        self._paused_tenants: dict[str, list[str]] = {}
 
     def function_counts(self, status: QueueStatus) -> Counter[str | None]:
         """Estimate how many tasks of a queue's backlog each function has."""
@@ -86,11 +90,26 @@ class BacklogSql(Sql):
         and the one with the most newly blocked tasks.
         """
         if status.queue not in self._by_queue:
+            paused = self._paused_tenants[status.queue] = list(status.limit.operators_pauses()) if status.limit else []
+            counts = self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, paused)
             overall, *of_keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
-                overall = overall._replace(tenants=held_back_tenants(self.unit, status.queue, STEP_SECONDS))
+                tenants = held_back_tenants(self.unit, status.queue, STEP_SECONDS)
+                overall = overall._replace(tenants=tenants, is_paused=2 * sum(counts.values()) > overall.size)
             self._by_queue[status.queue] = [overall, *of_keys]
         return self._by_queue[status.queue]
+
+    def of_paused_tenants(self, status: QueueStatus) -> Counter[str]:
+        """Count the tasks of each tenant that an operator has paused, whether claimable or blocked by a key."""
+        self.of_queue(status)
+        counts = Counter(self._paused_claimable[status.queue])
+        if status.blocked > status.event_waits:
+            tasks = self.tables.tasks
+            is_counted = waits_for_key(tasks, self.now) & (tasks.c.queue == status.queue)
+            is_counted &= tasks.c.tenant.in_(self._paused_tenants[status.queue])
+            rows: Any = self.execute(sa.select(tasks.c.tenant, sa.func.count()).where(is_counted).group_by("tenant"))
+            counts.update(dict(rows.all()))
+        return counts
 
     def _read_backlogs(self, status: QueueStatus) -> list[Backlog]:
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
@@ -142,8 +161,9 @@ class BacklogSql(Sql):
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that a task could start now if its key were free."""
         tasks = self.tables.tasks
-        is_due = tasks.c.available_at <= self.now
-        return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
+        is_blocked = waits_for_key(tasks, self.now) & (tasks.c.queue == queue)
+        paused = self._paused_tenants.get(queue)
+        return is_blocked & (tasks.c.tenant.is_(None) | tasks.c.tenant.not_in(paused)) if paused else is_blocked
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that a blocked task waits behind real work, and not behind a sleep or a question.

@@ -48,8 +48,6 @@ class Backlogs:
         """Report if a queue's workers are not keeping up, with the likely cause. Yields at most one `Concern`."""
         # Keys are also examined individually, because one key can fall behind while the rest of the queue keeps up.
         queue_backlog, *keys = self.facts.of_queue(status)
-        if _is_of_paused_tenants(status, queue_backlog):
-            return
         largest_key = keys[0] if keys else None
         if has_pause:  # The pause's own concern already counts the tasks behind the keys that it holds up.
             keys = [key for key in keys if key.is_busy or 2 * key.size > status.blocked - status.event_waits]
@@ -57,7 +55,7 @@ class Backlogs:
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
             backlogs = [*keys, queue_backlog]
         for backlog in backlogs:
-            if backlog.size and (problem := self._problem(status, backlog)):
+            if backlog.size and not backlog.is_paused and (problem := self._problem(status, backlog)):
                 kind, count, sentence, factor = problem
                 causes, command = self._causes(status, backlog, largest_key, workers, factor)
                 yield Concern(kind, count, wording.with_causes(sentence, causes), command, status.queue)
@@ -72,7 +70,7 @@ class Backlogs:
         function = next((name for name, count in counts.items() if 2 * count > counts.total()), None)
         waited = self.now - backlog.oldest_at
         seconds = None
-        if is_served and waited >= STEP_SECONDS and not _is_of_paused_tenants(status, backlog):
+        if is_served and waited >= STEP_SECONDS and not backlog.is_paused:
             # Other functions may be quicker, or pass the backlog with a higher priority, so go by this one's own rate.
             rate = self._current_rate(status.queue, function, backlog)
             seconds = (backlog.size if function is None else counts[function]) / rate if rate else None
@@ -153,9 +151,3 @@ class Backlogs:
         """Return a suggested command for starting a worker on the queue."""
         names_function = is_app_known() or self.facts.next_names_function(queue)
         return wording.worker_command(queue, slots, names_function=names_function)
-
-
-def _is_of_paused_tenants(status: QueueStatus, backlog: Backlog) -> bool:
-    """Return whether a backlog waits only for an operator to unpause its tenants, which has its own entries."""
-    paused = status.limit.operators_pauses() if status.limit else {}
-    return bool(backlog.tenants) and all(tenant in paused for tenant in backlog.tenants)

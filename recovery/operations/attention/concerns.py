@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import starmap
@@ -26,7 +27,6 @@ from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
-from recovery.repositories.sql.tasks.turns import count_claimable
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.moves import marks
@@ -94,7 +94,7 @@ def overview(
     concerns = (
         *(starmap(wording.questions, facts.question_counts()) if people else ()),
         *_blocked(queues, workers, backlogs),
-        *(concern for status in queues for concern in _paused_tenants(facts, status)),
+        *(concern for status in queues for concern in _paused_tenants(backlogs, status)),
         *(LongRuns(workload).concerns() if has_running else ()),
         cut_off and wording.cut_off(cut_off, CUT_OFFS_MIN),
         *starmap(wording.held_function, held.items()),
@@ -145,13 +145,13 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], bac
             yield wording.blocked(status.queue, backlog.size, main_key, why._replace(command=command))
 
 
-def _paused_tenants(facts: ConcernSql, status: QueueStatus) -> Iterator[Concern]:
+def _paused_tenants(backlogs: Backlogs, status: QueueStatus) -> Iterator[Concern]:
     """Report the waiting tasks of the tenants that an operator has paused. Those with the fewest share one entry."""
     pauses = status.limit.operators_pauses() if status.limit and status.waiting else {}
-    counts = count_claimable(facts.unit, status.queue, list(pauses)) if pauses else {}
+    counts = backlogs.facts.of_paused_tenants(status) if pauses else Counter()
     tenants = sorted(counts, key=lambda tenant: -counts[tenant])
     for tenant in tenants[:TENANTS_MAX]:
-        yield wording.tenant_paused(status.queue, counts[tenant], pauses[tenant], facts.now)
+        yield wording.tenant_paused(status.queue, counts[tenant], pauses[tenant], backlogs.now)
     if others := tenants[TENANTS_MAX:]:
         yield wording.more_tenants_paused(status.queue, sum(counts[tenant] for tenant in others), len(others))
 

@@ -86,3 +86,9 @@ def test_17_12_the_page_pauses_and_unpauses_a_tenant(queue, database_url):
         page.get("/")
         page.post(follow(r'id="do-unpause\d".*\n<form action="([^"]*)"'), do="unpause")
         assert paused(queue) == (None, [])
+
+
+def test_17_12_a_limit_that_ends_pauses_names_them(queue, command):
+    queue.pause("sync", tenant="b")
+    assert "has ended" not in command.run("limit", "sync", "--per-tenant", "2").err
+    assert "the pause of the tenant 'b' has ended" in command.run("limit", "sync", "--rate", "1/s").err

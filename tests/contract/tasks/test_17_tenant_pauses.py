@@ -256,15 +256,35 @@ def test_17_12_many_paused_tenants_share_an_entry(queue):
     assert attention[0].command == "recovery limit default"
 
 
-def test_17_12_a_paused_backlog_is_neither_forecast_nor_falling_behind(queue, clock):
+@pytest.mark.parametrize("burst", ["", "b" * 8])
+def test_17_12_a_paused_backlog_is_neither_forecast_nor_falling_behind(queue, clock, burst):
     queue.pause("default", tenant="a")
     for _ in range(10):
         send(queue, "a" * 30 + "bb")
         queue.finish_batch([(claim, None) for claim in claim_all(queue)])
         clock.advance(60)
+    send(queue, burst)
+    claim_all(queue)
     queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
     overview = queue.overview()
     assert ([concern.kind for concern in overview.attention], overview.backlogs[0].seconds) == (["tenant_paused"], None)
+
+
+def test_17_12_tasks_behind_keys_count_for_their_tenant(queue, clock):
+    """The paused tenant's are reported with its pause, and do not hide the other's."""
+    queue.pause("default", tenant="a")
+    for _ in range(10):
+        for tenant, count in (("a", 30), ("b", 20)):
+            queue.send_all([recovery.Message("default", {}, tenant=tenant, key=tenant)] * count)
+        queue.finish_batch([(claim, None) for claim in claim_all(queue)])
+        clock.advance(60)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
+    overview = queue.overview()
+    assert [(concern.kind, concern.count) for concern in overview.attention] == [
+        ("tenant_paused", 300),
+        ("falling_behind", 189),
+    ]
+    assert [(status.tenant, status.waiting) for status in overview.tenants] == [("a", 300), ("b", 190)]
 
 
 def test_17_13_the_overview_lists_the_tenants_with_the_most_waiting_tasks(queue, clock):

@@ -98,6 +98,29 @@ def test_4_17_otherwise_the_whole_function_is_paused(start, tenants, options):
     assert texts.count("done") == 0
 
 
+def test_4_17_an_outage_is_recognized_although_each_tenants_tasks_come_together(shop, start):
+    tenants = "abcdefghijklmnopqrst"
+    texts = start(tenants)
+    texts.send("".join(tenant * 3 for tenant in tenants))
+    texts.live()
+    assert texts.count("failed") == 15
+    (concern,) = [concern for concern in shop.overview().attention if concern.kind == "function_paused"]
+    assert "45 held by a pause, next trial" in concern.sentence
+    texts.live(200)
+    assert texts.count("failed") == 18
+    texts.errors.clear()
+    texts.live(70)
+    assert texts.count("done") == 42
+
+
+def test_4_17_an_outage_uses_up_no_tenants_retries(start):
+    tenants = "abcdefghijklmnopqrst"
+    texts = start(tenants, max_attempts=3)
+    texts.send("".join(tenant * 3 for tenant in tenants))
+    texts.live(900)
+    assert texts.count("failed") == 0
+
+
 def test_4_17_a_queues_handler_is_paused_for_all_tenants(shop, clock, monkeypatch):
     for tenant in "aaaaaz":
         shop.send("default", {}, tenant=tenant, max_attempts=1)
@@ -135,7 +158,17 @@ def test_4_17_unpause_of_the_queue_ends_a_tenants_pause(shop, start, idle_second
 def test_4_17_the_worker_remembers_a_limited_number_of_tenants(start, monkeypatch):
     monkeypatch.setattr("recovery.worker.execution.pauses.TASKS_MAX", 3)
     texts = start("abcde", pause_after=2)
-    texts.send("aabbccddee")
-    texts.live()
+    for tenant in "abcde":
+        texts.send(f"{tenant}{tenant}z")
+        texts.live()
     healths = pickle.loads(pickle.dumps(texts.worker.slots[0].healths()))  # As for the process that replaces it.
     assert list(healths["default", "text"].paused_tenants) == ["c", "d", "e"]
+
+
+def test_4_17_the_process_that_replaces_a_worker_watches_its_tenants_pauses(shop, start):
+    texts = start("a")
+    texts.send("a" * 7)
+    texts.live()
+    (slots,) = Worker(shop, texts.app).slots
+    slots.inherit(pickle.loads(pickle.dumps(texts.worker.slots[0].healths())))
+    assert slots.queues_with_pauses(shop.settings.clock.now) == ["default"]

@@ -115,7 +115,9 @@ class TurnSql(Sql):
         return list(held_back | late)
 
     def _idle_slots(self) -> int:
-        slots = slots_of(self._limit.queue, WorkerSql(self.unit).seen())
+        queue = self._limit.queue
+        workers = WorkerSql(self.unit).seen()
+        slots = slots_of(queue, [worker for worker in workers if all(pause.queue != queue for pause in worker.pauses)])
         return 0 if slots is None else slots.count - slots.busy
 
     def _waiting(self, priority: int, tenants: list[str | None], seconds: float) -> list[str | None]:
@@ -175,6 +177,8 @@ def held_back_tenants(unit: Unit, queue: str, seconds: float) -> list[str | None
 
 def count_claimable(unit: Unit, queue: str, tenants: list[str]) -> dict[str, int]:
     """Count the claimable tasks of those of these tenants that have any, without reading the other tenants' groups."""
+    if not tenants:
+        return {}
     groups = json.dumps([DELAYED_GROUP, *map(_group_of, tenants)])
     rows = Sql(unit).execute(_claimable_counts(unit.settings.tables), of_queue=queue, groups=groups)
     counts = {row.tenant: row.total for row in rows}
