@@ -32,6 +32,7 @@ nav:
       - docs/tasks/batches.md
       - docs/tasks/long-jobs.md
       - docs/tasks/limits.md
+      - docs/tasks/secrets.md
       - docs/tasks/workflows.md
       - docs/tasks/testing.md
   - Integrations:

@@ -49,6 +49,15 @@ class DeclaredOptions:
         else:
             raise Misconfigured('it must be a template such as "{org_id}", or a function of the arguments.')
 
+    def check_not_in_template(self, encrypted_name: str) -> None:
+        """Raise Misconfigured if a template names an encrypted parameter."""
+        for option, compute in self._computed.items():
+            if isinstance(compute, _Template) and encrypted_name in compute.names:
+                raise Misconfigured(
+                    f"The template for {option}= of {self._function_name} names the encrypted parameter "
+                    f"{encrypted_name}, so all tasks would get the same text. Build it from an id."
+                )
+
     def merged(self, chosen: Mapping[str, Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the options for a message with these valid arguments. Those that the sender has chosen win."""
         bound = self._signature.bind(*args, **kwargs)
@@ -102,15 +111,15 @@ class _Template:
         if text in parameters:
             raise Misconfigured(f'every message would get the same text. To use the argument, write "{{{text}}}".')
         self._text = text
-        self._names = [str(name) for name, _, _ in fields]
-        _check_names(self._names, parameters)
+        self.names = [str(name) for name, _, _ in fields]
+        _check_names(self.names, parameters)
 
     def first_none(self, arguments: Mapping[str, Any]) -> str | None:
         """Return the first of the template's names whose argument is None, if there is one."""
-        return next((name for name in self._names if _plain(arguments[name]) is None), None)
+        return next((name for name in self.names if _plain(arguments[name]) is None), None)
 
     def __call__(self, arguments: Mapping[str, Any]) -> str | None:
-        values = {name: _plain(arguments[name]) for name in self._names}
+        values = {name: _plain(arguments[name]) for name in self.names}
         return None if self.first_none(arguments) else self._text.format_map(values)
 
 

@@ -14,10 +14,11 @@ from typing import Any, Final, Protocol
 from recovery.model.chunks import ChunkPosition, unchanged_text
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
-from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
-from recovery.model.secrets import masked
+from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, QueueStatus, Task
+from recovery.model.secrets import masked, masked_urls
 from recovery.model.states import DONE
 from recovery.model.suggestions import in_quotes
+from recovery.model.tenants import named_tenants
 from recovery.short_ids import short_id
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
@@ -58,7 +59,7 @@ def label(task: Task | Claim) -> str:
         return task.message_id
     if (text := asked_text(task.payload)) is not None:
         return text
-    data = json.dumps(masked(task.payload), ensure_ascii=False) if task.payload else ""
+    data = json.dumps(masked(task.payload, in_links=True), ensure_ascii=False) if task.payload else ""
     if call := CALL_ID.fullmatch(task.message_id):
         step = f"step {call['step']}" if call["step"] else "named step"
         return shortened(f"{task.queue}: {step}, item {int(call['item']) + 1} {data}")
@@ -83,7 +84,7 @@ def call_of(task: Task) -> str | None:
 
 def printed_call(payload: dict[str, Any]) -> str:
     """Format the payload of a task function as a task list shows it."""
-    named = ((name, value) for name, value in masked(payload).items() if name != FUNCTION_KEY)
+    named = ((name, value) for name, value in masked(payload, in_links=True).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
@@ -120,7 +121,7 @@ def subject_of(function: str | None, queue: str | None) -> str:
 def asked_text(payload: object) -> str | None:
     """Return a one-line excerpt of the payload's `prompt` or `question` field, or None if it has neither."""
     texts = map(payload.get, TEXT_FIELDS) if isinstance(payload, dict) else ()
-    return next((shortened(text) for text in texts if isinstance(text, str) and text.strip()), None)
+    return next((shortened(masked_urls(text)) for text in texts if isinstance(text, str) and text.strip()), None)
 
 
 def logged_name(task: Named) -> str:
@@ -160,3 +161,9 @@ def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> di
     requests = (listed.get(root) or find(root) for root in set(roots.values()))
     labels = {request.task_id: label(request) for request in requests if request and request.payload is not None}
     return {task_id: labels[root] for task_id, root in roots.items() if root in labels}
+
+
+def paused_tenants_in(status: QueueStatus) -> str:
+    """Name the paused tenants of a queue, or return an empty text."""
+    pauses = status.limit.paused_tenants if status.limit else ()
+    return named_tenants([pause.tenant for pause in pauses]) if pauses else ""

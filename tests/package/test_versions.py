@@ -52,6 +52,7 @@ TESTS_OF_EXTRAS = {
     "http": "tests/http/test_views.py",
     "async": "tests/repositories/callers/test_async_repositories.py",
     "pydantic": "tests/remote/test_models.py",
+    "encryption": "tests/privacy/test_encrypted_arguments.py",
     "pydantic-ai": "tests/worker/workflows/test_pydantic_ai.py",
     "bench": "tests/cli/commands/test_bench.py",
 }

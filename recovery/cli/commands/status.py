@@ -14,14 +14,13 @@ import typer
 from recovery import Concern, FunctionStats, Overview, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, Database, Why, duration
-from recovery.cli.output.outcomes import paused_tenants_in
 from recovery.cli.output.terminal import cut, table, table_with_notes, without_empty_column, wrapped
 from recovery.model import states
 from recovery.model.chunks import unchanged_text
 from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
 from recovery.model.failures import short_error
-from recovery.model.labels import listed_label, subject_of
+from recovery.model.labels import listed_label, paused_tenants_in, subject_of
 from recovery.model.logs import Log
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested

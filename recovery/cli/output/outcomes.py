@@ -15,11 +15,9 @@ from recovery.cli.output.terminal import print_error, reserve_output
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.integrations.logs import is_logging_json
 from recovery.model.encoding.display import one_line
-from recovery.model.labels import logged_name
-from recovery.model.messages import QueueStatus
+from recovery.model.labels import logged_name, paused_tenants_in
 from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
-from recovery.model.tenants import named_tenants
 from recovery.short_ids import short_id
 from recovery.worker import Outcome
 from recovery.worker.execution.attempt import Kind
@@ -96,12 +94,6 @@ def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
                 print_notice(f"--drain also waits for any paused tasks of {one_line(tenants)} in {status.queue!r}.")
             if status.queue in names and status.suspended:
                 print_notice(f"--drain also waits for suspended tasks of {status.queue!r}: {status.suspended}.")
-
-
-def paused_tenants_in(status: QueueStatus) -> str:
-    """Name the paused tenants of a queue, or return an empty text."""
-    pauses = status.limit.paused_tenants if status.limit else ()
-    return named_tenants([pause.tenant for pause in pauses]) if pauses else ""
 
 
 def outcome_json(outcome: Outcome) -> str:

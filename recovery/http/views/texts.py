@@ -113,7 +113,7 @@ def prose_and_json(value: Any, key: str) -> tuple[str, str]:
     With `key="prompt"`, for example, the text is the prompt and the JSON holds all other fields.
     """
     prose = ""
-    value = masked(value)
+    value = masked(value, in_links=key == "prompt")  # A question and a result keep their links.
     if isinstance(value, str) and value:
         return value, ""
     if isinstance(value, dict) and isinstance(value.get(key), str) and value[key]:

@@ -54,6 +54,10 @@ class MismatchError(Exception):
         self.rule = rule
 
 
+class EncryptionMark:
+    """The base class of `Encrypted`, by which its annotations are recognized without importing a library."""
+
+
 class Reader:
     """Validates JSON values and converts them to one annotated type.
 
@@ -64,6 +68,7 @@ class Reader:
         self.annotation = annotation
         self._adapter = None if _is_json_type(annotation) else _new_adapter(annotation)
         self._has_aliases = has_aliases(annotation)
+        self.is_encrypted = self._adapter is not None and has_encryption_mark(self._adapter.core_schema)
 
     def read(self, value: Any) -> Any:
         """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
@@ -99,6 +104,14 @@ class Reader:
     def has_serializer(self) -> bool:
         """Return whether `dump` has a serializer for some part of a value, which can make a large value small."""
         return self._adapter is not None and _names_serializer(self._adapter.core_schema)
+
+
+def has_encryption_mark(described: object) -> bool:
+    """Return whether an annotation or a pydantic schema has `Encrypted`. Only a schema shows the fields of a class."""
+    if isinstance(described, dict):
+        return any(map(has_encryption_mark, described.values()))
+    parts = described if isinstance(described, list | tuple) else get_args(described)
+    return isinstance(described, EncryptionMark) or any(map(has_encryption_mark, parts))
 
 
 def _names_serializer(schema: object) -> bool:
@@ -311,7 +324,9 @@ def _adapter_with_dates(annotation: Any) -> Any:
     has_definitions = schema["type"] == "definitions"
     schema = schema | {"schema": schema["schema"]["items_schema"]} if has_definitions else schema["items_schema"]
     return SimpleNamespace(
-        validate_json=SchemaValidator(schema).validate_json, dump_python=SchemaSerializer(schema).to_python
+        validate_json=SchemaValidator(schema).validate_json,
+        dump_python=SchemaSerializer(schema).to_python,
+        core_schema=schema,
     )
 
 

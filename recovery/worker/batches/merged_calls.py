@@ -49,6 +49,8 @@ class MergedCall(Attempt):
         super().__init__(replace(first.claim, payload=payload), first.callee, now, first.interrupts.is_worker_stopping)
         self.has_waited = any(member.has_waited for member in members)
         self.reports = first.reports
+        for member in members:
+            member.secrets = self.secrets  # Any task's error may quote another's secret.
         self.doubted: set[Attempt] = set()
         """The attempts that could not be finished, and whose claims have probably been lost."""
         self.results: list[Ending] = []

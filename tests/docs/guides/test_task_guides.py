@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 from collections import Counter
 from pathlib import Path
 from textwrap import indent
@@ -407,3 +408,29 @@ def test_each_notification_runs_in_the_queue_that_its_sender_chose(project):
     project.finish()
     assert project.results(acks) == list(map(str, NUMBERS))
     assert [task.payload["notification_id"] % 10 for task in project.tasks(queue="urgent")] == [0] * (COUNT // 10)
+
+
+def test_each_reset_link_arrives_and_is_not_stored(project, monkeypatch):
+    key = subprocess.check_output(example("secrets", "openssl") + "echo $TASK_KEY", shell=True, text=True)
+    monkeypatch.setenv("TASK_KEY", key.strip())
+    mail = "def mail(user_id, link):\n    note('links', link)"
+    jobs = project.load("jobs", APP, mail, example("secrets", "def send_reset"))
+    project.work("--app jobs:app")
+    project.in_threads(lambda number: jobs.reset_password(number, f"https://shop.test/{number}"))
+    project.finish()
+    assert set(notes("links")) == {f"https://shop.test/{number}" for number in NUMBERS}
+    assert "shop.test" not in str(project.sql("SELECT payload FROM inbox"))
+
+
+def test_no_error_has_the_path_of_a_hook(project):
+    provider = """
+    import httpx
+    load_hook_url = "https://hooks.test/services/key-{}".format
+    refuse = lambda url: 404 if int(url.rpartition("-")[2]) in BAD else 200
+    httpx.post = lambda url, json: httpx.Response(refuse(url), request=httpx.Request("POST", url))
+    """
+    jobs = project.load("jobs", APP, provider, example("secrets", "recovery.mask"))
+    project.work("--app jobs:app")
+    project.in_threads(lambda number: jobs.notify.send(number, "Hello"))
+    project.finish(failed=len(BAD))
+    assert {"for url '***'" in task.reason for task in project.tasks(state="failed")} == {True}

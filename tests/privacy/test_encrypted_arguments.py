@@ -1,0 +1,231 @@
+"""Arguments that are stored encrypted (clause 4.48)."""
+
+import base64
+import copy
+from dataclasses import dataclass
+from typing import Annotated
+
+import pytest
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from pydantic import BaseModel, Field, SecretStr
+
+from recovery import App, InvalidEnvelope, Misconfigured, NextChunk, Postponed
+from recovery.integrations.encryption import Encrypted
+from recovery.testing import run_claimable
+from recovery.worker import Worker
+from tests.plugins.commands import on_sqlite
+from tests.plugins.queues import _contents
+from tests.plugins.service import ApiInThread, Visitor
+from tests.privacy.leaks import Logs
+
+OLD_KEY = base64.b64encode(b"o" * 32).decode()
+NEW_KEY = base64.urlsafe_b64encode(b"\xfb" * 64).decode()
+TEXT = "hunter2-" + "marked"
+SECRET = SecretStr(TEXT)
+Secret = Annotated[SecretStr, Encrypted([OLD_KEY])]
+both_modes = pytest.mark.parametrize("mode", ["raise", "warn"])
+
+
+class Mail(BaseModel):
+    subject: str
+    link: Annotated[Secret, Field(min_length=8)]
+
+
+@dataclass
+class Login:
+    word: Secret
+
+
+@pytest.fixture
+def shop(open_queue):
+    return open_queue(principal="shop")
+
+
+def receiver(annotation, received=None, app=None, **options):
+    def receive(value):
+        received.append(value)
+
+    receive.__annotations__ = {"value": annotation}
+    return (app or App()).task(receive, **options)
+
+
+@on_sqlite
+@both_modes
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Secret, SECRET),
+        (Secret, SecretStr("")),
+        (Secret | None, None),
+        (Secret | None, SECRET),
+        (Secret | int, 7),
+        (list[Secret], [SECRET, SecretStr("é\0")]),
+        (dict[str, Secret], {"a": SECRET}),
+        (Mail, Mail(subject="Reset", link=TEXT)),
+        (list[Login], [Login(SECRET)]),
+    ],
+)
+def test_4_48_it_arrives_and_is_not_in_the_payload(shop, caplog, mode, annotation, value):
+    app = App()
+    received = []
+    function = receiver(annotation, received, app, check_arguments=mode)
+    task_id = shop.send(function.message(value), message_id="m-1").task_id
+    assert TEXT not in str(shop.task(task_id).payload)
+    assert shop.send(function.message(value), message_id="m-1").duplicate
+    run_claimable(shop, app)
+    assert (received, caplog.text) == ([value], "")
+
+
+def test_4_48_the_stored_form():
+    stored = receiver(Secret).message(SECRET).payload["value"]
+    assert AESSIV(b"o" * 32).decrypt(base64.b64decode(stored.pop("recovery:secret")), None) == b"\x01" + TEXT.encode()
+    assert stored == {}
+
+
+@both_modes
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Secret, TEXT),
+        (Secret | None, TEXT),
+        (list[Secret], [SECRET, TEXT]),
+        (list[Secret], TEXT),
+        (Login, Login(TEXT)),
+        (Mail, {"subject": "Reset", "link": TEXT}),
+        (Mail, Mail.model_construct(subject="Reset", link=TEXT)),
+        (Annotated[Secret, Field(max_length=3)], SECRET),
+    ],
+)
+def test_4_48_plain_text_is_never_sent(mode, annotation, value):
+    with pytest.raises(InvalidEnvelope) as refusal:
+        receiver(annotation, check_arguments=mode).message(value)
+    assert TEXT not in str(refusal.value)
+
+
+def test_4_48_a_refusal_has_the_remedy():
+    with pytest.raises(InvalidEnvelope, match=r"send SecretStr\(text\)"):
+        receiver(Secret).message(TEXT)
+    with pytest.raises(InvalidEnvelope, match=r"Annotated\[SecretStr, Encrypted"):
+        receiver(SecretStr).message(SECRET)
+
+
+@both_modes
+@pytest.mark.parametrize("annotation", [Annotated[str, Encrypted([OLD_KEY])], tuple[Secret, Worker]])
+def test_4_48_an_annotation_that_cannot_work_is_not_ignored(mode, annotation):
+    with pytest.raises(Misconfigured, match="The parameter value of receive"):
+        receiver(annotation, check_arguments=mode).message(TEXT)
+
+
+@pytest.mark.parametrize("option", ["key", "tenant"])
+def test_4_48_no_template_may_name_it(option):
+    with pytest.raises(Misconfigured, match=f"{option}= of receive names the encrypted parameter value"):
+        receiver(Secret, **{option: "reset:{value}"}).message(SECRET)
+
+
+@pytest.mark.parametrize("keys", [OLD_KEY, [], [None], [OLD_KEY, OLD_KEY[4:]], [OLD_KEY + "!"], ["é" * 44]])
+def test_4_48_wrong_keys_are_refused_at_once(keys):
+    with pytest.raises(Misconfigured, match="openssl rand") as refusal:
+        Encrypted(keys)
+    assert (OLD_KEY[4:20] in str(refusal.value), refusal.value.__context__) == (False, None)
+
+
+def test_4_48_no_repr_has_a_key():
+    mark = copy.deepcopy(Encrypted([SecretStr(OLD_KEY)]))
+    shown = f"{mark} {vars(mark)} {Secret} {Mail.model_fields}"
+    assert not any(form in shown for form in (OLD_KEY, "o" * 32))
+
+
+def test_4_48_an_openssl_without_the_cipher_is_reported(monkeypatch):
+    def unsupported(key):
+        raise UnsupportedAlgorithm("no")
+
+    monkeypatch.setattr("recovery.integrations.encryption.AESSIV", unsupported)
+    with pytest.raises(Misconfigured, match="lacks AES-SIV"):
+        Encrypted([OLD_KEY])
+
+
+def test_4_48_a_model_keeps_its_schema():
+    link = Mail.model_json_schema()["properties"]["link"]
+    assert (link["type"], link["format"], link["minLength"]) == ("string", "password", 8)
+    assert Mail(subject="Reset", link=TEXT).model_dump()["link"] == SECRET
+
+
+@both_modes
+def test_4_48_a_missing_key_fails_the_task_until_it_is_added(shop, mode):
+    received = []
+
+    def work(*keys):
+        app = App()
+        receiver(Annotated[SecretStr, Encrypted(keys)], received, app, check_arguments=mode)
+        run_claimable(shop, app)
+
+    task_id = shop.send(receiver(Secret).message(SECRET)).task_id
+    shop.send("default", {"recovery:function": "receive", "value": "plain"})
+    work(NEW_KEY)
+    assert "none of the keys of Encrypted decrypts it" in shop.task(task_id).reason
+    shop.retry(task_id)
+    work(NEW_KEY, OLD_KEY)
+    assert received == [SecretStr("plain"), SECRET]
+
+
+def secret_app(way, seen):
+    """Return an App whose functions pass a secret on, and quote it in each kind of error."""
+
+    @way.task(max_attempts=2, backoff=0)
+    def fails(link: Secret):
+        raise ValueError(f"cannot open {link.get_secret_value()}") from OSError(link.get_secret_value())
+
+    @fails.on_abandoned
+    def hook(task):
+        seen.append(("hook", task.payload["link"]))
+        raise ValueError(task.payload["link"].get_secret_value())
+
+    @way.task()
+    def job(link: Secret, cursor: Secret | None = None):
+        return seen.append(("chunk", cursor)) if cursor else NextChunk(cursor=link)
+
+    @way.task(queue="bulk", batch=10, max_attempts=2, backoff=0)
+    def bulk(links: list[Secret]):
+        seen.append(("batch", links[0]))
+        return [ValueError(" ".join(link.get_secret_value() for link in links))] * len(links)
+
+    @way.task(queue="postponed")
+    def postponed(link: Secret):
+        raise Postponed(f"429 from {link.get_secret_value()}", seconds=3600)
+
+    @way.app.task(steps=True, queue="flows")
+    def flow(task, mail: Mail):
+        task.call(job.message(mail.link))
+        task.call(fails.message(mail.link))
+
+    return way.app
+
+
+@pytest.mark.slow
+def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, capfd):
+    seen = []
+    app = secret_app(way, seen)
+    with Logs() as logs:
+        run_claimable(shop, app)
+        clock.advance(1)
+        flow_id = shop.send(app.tasks["flow"].message(Mail(subject="Reset", link=TEXT))).task_id
+        shop.send_all([app.tasks["bulk"].message([SecretStr(f"{TEXT}-{number}")]) for number in range(3)])
+        shop.send(app.tasks["fails"].message(SECRET))
+        shop.send(app.tasks["postponed"].message(SECRET))
+        run_claimable(shop, app)
+        shop.retry(flow_id)
+        for _ in range(2):
+            clock.advance(60)
+            run_claimable(shop, app)
+    assert {name for name, secret in seen if secret.get_secret_value().startswith(TEXT)} == {"hook", "chunk", "batch"}
+    assert "cannot open ***" in shop.task(flow_id).reason
+    task_ids = [task.task_id for task in shop.tasks()]
+    commands = [["status"], ["list"], ["list", "--json"]]
+    commands += [["show", task_id, *flags] for task_id in task_ids for flags in ([], ["--json"])]
+    shown = [str(_contents(shop.engine)), *logs.texts, *capfd.readouterr()]
+    shown += [command.run(*words).out for words in commands]
+    with ApiInThread(command.url) as api:
+        visitor = Visitor(api, "root", operates=True)
+        shown += [visitor.get(path).html for path in ("/", "/tasks", *(f"/tasks/{task_id}" for task_id in task_ids))]
+    assert [text for text in shown if TEXT in text] == []

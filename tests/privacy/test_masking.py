@@ -1,0 +1,69 @@
+"""Declared secrets in errors, and the secrets of links in arguments (clause 8.21)."""
+
+import json
+
+import pytest
+from pydantic import SecretStr
+
+import recovery
+from recovery import App, InvalidEnvelope, Queue
+from recovery.testing import run_claimable
+from tests.plugins.service import ApiInThread, Visitor
+
+PATH = "/services/T01/Zq9xW7"
+URL = f"https://hooks.test{PATH}"
+LINK = "https://a.test/?token=Zq9xW7"
+
+
+@pytest.mark.parametrize("secret", [URL, SecretStr(URL)])
+def test_8_21_a_declared_secret_is_masked_in_its_attempt_alone(open_queue, way, secret):
+    @way.task(max_attempts=1)
+    def notify(declares: bool):
+        if declares:
+            recovery.mask(secret)
+            recovery.mask("for")
+        raise ConnectionError(f"429 for {URL}, or with url: {PATH}")
+
+    shop = open_queue(principal="shop")
+    acks = [shop.send(notify.message(declares)) for declares in (True, False)]
+    run_claimable(shop, way.app)
+    masked, plain = (shop.task(ack.task_id).reason for ack in acks)
+    assert "429 for ***, or with url: ***" in masked
+    assert URL in plain
+
+
+def test_8_21_a_secret_is_declared_for_each_task_of_a_batch(open_queue):
+    app = App()
+
+    @app.task(batch=10)
+    def notify(numbers: list[int]):
+        recovery.mask(URL)
+        return [None] + [ConnectionError(f"429 for {URL}")] * (len(numbers) - 1)
+
+    shop = open_queue(principal="shop")
+    shop.send_all([notify.message([number]) for number in range(20)])
+    run_claimable(shop, app)
+    errors = [task.last_error for task in shop.tasks(state="pending")]
+    assert set(errors) == {"ConnectionError: 429 for ***"}
+
+
+def test_8_21_outside_a_task_it_only_checks_the_type():
+    assert recovery.mask(URL) is None
+    with pytest.raises(InvalidEnvelope, match="a str or a SecretStr, not bytes"):
+        recovery.mask(URL.encode())
+
+
+@pytest.mark.parametrize("others", [{}, {"recovery:function": "mail"}, {"prompt": f"Open {LINK}"}])
+def test_8_21_a_links_token_is_masked_for_people_only(command, others):
+    with Queue.open(command.url, principal="shop") as queue:
+        task_id = queue.send("mail", {"link": LINK, **others}).task_id
+        queue.finish(queue.claim("worker", queues=["mail"]), "https://a.test/?sig=for-you")
+    with ApiInThread(command.url) as api:
+        visitor = Visitor(api, "root", operates=True)
+        shown = [command.run("list").out, command.run("show", task_id).out]
+        shown += [visitor.get(path).html for path in ("/tasks", f"/tasks/{task_id}")]
+    assert [("token=***" in text, "Zq9xW7" in text) for text in shown] == [(True, False)] * 4
+    assert "sig=for-you" in shown[-1]
+    found = command.run("list", "--argument", f"link={json.dumps(LINK)}", "--json")
+    assert [task["task_id"] for task in found.json_lines()] == [task_id]
+    assert LINK in command.run("show", task_id, "--json").out
