@@ -1,6 +1,6 @@
-"""A contract for import-linter: no module imports itself through others, also not inside a function.
+"""Contracts for import-linter: no module imports itself through others, and no new folders import each other.
 
-Its own `acyclic_siblings` compares whole folders, and two folders of one layer may well use each other's modules.
+Imports inside functions count too. Its own `acyclic_siblings` would need an exception for each import, not each pair.
 """
 
 from graphlib import CycleError, TopologicalSorter
@@ -24,6 +24,37 @@ class AcyclicModules(Contract):
     def render_broken_contract(self, check):
         for circle in check.metadata["circles"]:
             output.print_error(" -> ".join(circle), bold=False)
+
+
+class DirectedFolders(Contract):
+    """Sibling folders import each other only if `allowed_pairs` lists them. `compat` imports the code that it wraps."""
+
+    allowed_pairs = fields.SetField(subfield=fields.StringField())
+
+    def check(self, graph, verbose):
+        folders = {name: name if graph.find_children(name) else name.rpartition(".")[0] for name in graph.modules}
+        imports = {
+            siblings(folders[module], folders[imported])
+            for module in graph.modules
+            for imported in graph.find_modules_directly_imported_by(module)
+        } - {None}
+        pairs = {" and ".join(sorted(pair)) for pair in imports if pair[::-1] in imports and "compat" not in pair}
+        problems = [f"{pair} import each other." for pair in sorted(pairs - self.allowed_pairs)]
+        problems += [f"Remove {pair} from allowed_pairs." for pair in sorted(self.allowed_pairs - pairs)]
+        return ContractCheck(kept=not problems, metadata={"problems": problems})
+
+    def render_broken_contract(self, check):
+        for problem in check.metadata["problems"]:
+            output.print_error(problem, bold=False)
+
+
+def siblings(first, second):
+    """Return the two sibling folders that contain these packages, or None if one package contains the other."""
+    paths = [package.split(".")[1:] for package in (first, second)]
+    for depth, (ours, theirs) in enumerate(zip(*paths, strict=False), 1):
+        if ours != theirs:
+            return tuple("/".join(path[:depth]) for path in paths)
+    return None
 
 
 def find_circle(imports):

@@ -12,11 +12,11 @@ from recovery.model.encoding.canonical import REPLY_PREFIX
 from recovery.model.messages import Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.repositories import AsyncOutboxRepository, OutboxRepository
-from recovery.repositories.sql.awaiting import awaited
+from recovery.repositories.argument_checks import limited
+from recovery.repositories.async_base import awaited
 from recovery.repositories.sql.delivery.replies import ReplySql
-from recovery.repositories.sql.method_arguments import limited
-from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.storage.callers.savepoints import Savepoints
 from recovery.storage.transactions import Transactions, Work
 

@@ -7,7 +7,7 @@ from recovery.repositories import (
     ReceiptRepository,
     TaskRepository,
 )
-from recovery.repositories.sql.public import RepositoryBase as Repository
+from recovery.repositories.base_classes import RepositoryBase as Repository
 
 __all__ = [
     "InboxRepository",

@@ -16,8 +16,8 @@ from recovery.model import states
 from recovery.model.overview import EVENT_LATE, QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.repositories.sql.common import joined_by_number
+from recovery.repositories.sql.queries import UNREADABLE, decoded
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
-from recovery.repositories.sql.tasks.queries import UNREADABLE, decoded
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.short_ids import short_id

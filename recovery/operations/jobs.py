@@ -10,9 +10,9 @@ import sqlalchemy as sa
 from recovery.model.chunks import position_in
 from recovery.model.overview import OpenJob
 from recovery.repositories.sql.common import Sql, by_number
+from recovery.repositories.sql.queries import decoded
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.tasks.lists import function_name
-from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import Tables
 

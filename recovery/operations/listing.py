@@ -18,7 +18,7 @@ from recovery.model.validation import is_text_key
 from recovery.operations.growth import STEP_SECONDS
 from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
-from recovery.repositories.sql.tasks.turns import held_back_tenants
+from recovery.repositories.sql.tasks.turns import TurnSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import Tables, in_state, is_parked
@@ -62,7 +62,8 @@ def _limits(unit: Unit) -> dict[str, QueueLimit]:
     """Return the limits of each queue that has any, with the reason if they keep its waiting tasks from starting."""
     limits = LimitSql(unit).all()
     for queue, limit in limits.items():
-        if limit.per_tenant and limit.reason is None and (tenants := set(held_back_tenants(unit, queue, STEP_SECONDS))):
+        is_limited_by_tenant = limit.per_tenant and limit.reason is None
+        if is_limited_by_tenant and (tenants := set(TurnSql.held_back_tenants(unit, queue, STEP_SECONDS))):
             paused = tenants.intersection(pause.tenant for pause in limit.paused_tenants)
             reasons = (
                 "paused" if paused else "",

@@ -19,8 +19,8 @@ from recovery.model.secrets import MASK, SECRET_NAME, masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
 from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.queries import decoded
 from recovery.repositories.sql.retries.retry_plans import RetryPlan
-from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.workflows.step_calls import TEXT_CHARACTERS, StepCallRow, step_rows
 from recovery.short_ids import short_id
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from recovery.compat.methods import FormerQuiet
 from recovery.queue.methods import Methods
-from recovery.repositories.sql.awaiting import Awaiting, awaited
+from recovery.repositories.async_base import Awaiting, awaited
 
 
 class AsyncMethods(Awaiting, FormerQuiet):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from recovery.model.messages import Transition
-from recovery.repositories.sql.awaiting import AsyncRepositoryBase, awaited
-from recovery.repositories.sql.public import RepositoryBase
+from recovery.repositories.async_base import AsyncRepositoryBase, awaited
+from recovery.repositories.base_classes import RepositoryBase
+from recovery.repositories.sql.lookups import LookupSql
+from recovery.repositories.sql.queries import as_task
 from recovery.repositories.sql.tasks.history import (
     history_of,
 )
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
 
 

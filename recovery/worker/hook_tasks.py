@@ -20,7 +20,6 @@ from recovery.model.chunks import current_payload
 from recovery.model.exchange import HOOK_QUEUE_SUFFIX
 from recovery.model.messages import Claim, Task
 from recovery.queue import Queue, database_runtime
-from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.tasks.abandoned import (
     AbandonedSql,
     HookSubscription,
@@ -28,6 +27,7 @@ from recovery.repositories.sql.tasks.abandoned import (
     hook_depth,
     hook_message_id,
 )
+from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.worker.loop import NO_ANSWER, logger
 
 SEARCH_SECONDS: Final = 5.0

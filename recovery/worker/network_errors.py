@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import csv
 import sys
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cache
+from pathlib import Path
 from typing import Any, Final
 
 from recovery import handlers
@@ -144,4 +147,17 @@ def _is_of_other_library(error: BaseException, handler: object) -> bool:
     if _package_of(kind) in CLIENT_PACKAGES or _package_of(kind) in ("recovery", _package_of(handler)):
         return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    return file is not None and not handlers.is_users_file(file)
+    return file is not None and (not handlers.is_users_file(file) or _is_in_a_record(file))
+
+
+@cache
+def _is_in_a_record(file: str) -> bool:
+    """Return whether an installer has listed a file in a package's RECORD, as after `pip install --target`."""
+    path = Path(file).absolute()
+    for folder in path.parents:
+        with suppress(OSError):
+            for record in folder.glob("*.dist-info/RECORD"):
+                rows = csv.reader(record.read_text("utf-8", "replace").splitlines())
+                if [path.relative_to(folder).as_posix()] in (row[:1] for row in rows):
+                    return True
+    return False

@@ -171,6 +171,26 @@ def test_11_36_any_class_of_another_library_makes_it_unknown(shop, monkeypatch, 
 
 
 @only_sqlite
+@pytest.mark.parametrize(
+    ("metadata", "listed", "is_unknown"),
+    [
+        ("payments-1.dist-info/RECORD", "payments/client.py,sha256=x,1", True),
+        ("payments-1.dist-info/RECORD", "__editable__.payments-1.pth,sha256=x,1", False),
+        ("payments.egg-info/SOURCES.txt", "payments/client.py", False),
+    ],
+    ids=["pip install --target", "editable install", "its sources"],
+)
+def test_11_36_a_module_is_installed_if_a_record_lists_it(shop, monkeypatch, tmp_path, metadata, listed, is_unknown):
+    (tmp_path / metadata).parent.mkdir()
+    (tmp_path / metadata).write_text(f"\n{listed}\n")
+    module = types.ModuleType("payments.client")
+    module.__file__ = str(tmp_path / "payments/client.py")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    exec(CLIENT.format(link="from error"), vars(module))
+    assert is_unknown_after(shop, module.pay) == is_unknown
+
+
+@only_sqlite
 def test_11_36_a_tracing_library_does_not_make_a_connect_timeout_unknown(shop):
     tracer = {"__name__": "tracer", "httpx": pytest.importorskip("httpx2")}
     exec(compile("def send(): raise httpx.ConnectTimeout('')", "/site-packages/tracer.py", "exec"), tracer)

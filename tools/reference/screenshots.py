@@ -10,7 +10,7 @@ from pathlib import Path
 from recovery import ManualClock, Message, Queue, migrate
 from recovery.model.logs import Log
 from recovery.queue import database_runtime
-from recovery.repositories.sql.tasks.lookups import LookupSql
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.tasks.task_logs import LogSql
 from recovery.repositories.sql.unit import Unit
 from recovery.testing import run_claimable

@@ -22,7 +22,7 @@ from recovery.repositories.sql.messages.keys import SEPARATOR, waits_for_key
 from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunSql
 from recovery.repositories.sql.retries.put_off import waiting_since
 from recovery.repositories.sql.tasks.lists import function_name
-from recovery.repositories.sql.tasks.turns import count_claimable, held_back_tenants
+from recovery.repositories.sql.tasks.turns import TurnSql, count_claimable
 from recovery.storage.backends.sql import is_same, rounded_down, unindexed_number, unindexed_text
 from recovery.storage.schema import in_state
 
@@ -94,7 +94,7 @@ class BacklogSql(Sql):
             counts = self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, paused)
             overall, *of_keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
-                tenants = held_back_tenants(self.unit, status.queue, STEP_SECONDS)
+                tenants = TurnSql.held_back_tenants(self.unit, status.queue, STEP_SECONDS)
                 overall = overall._replace(tenants=tenants, is_paused=2 * sum(counts.values()) > overall.size)
             self._by_queue[status.queue] = [overall, *of_keys]
         return self._by_queue[status.queue]

@@ -33,10 +33,10 @@ SEND_REMEDY: Final = (
 )
 
 
-def require_read_committed(level: str | None, call: RefusedCall) -> None:
+def require_read_committed(level: str, call: RefusedCall) -> None:
     """Raise Misconfigured, naming the call, for any isolation level but READ COMMITTED."""
     if level != READ_COMMITTED:
         raise Misconfigured(
-            f"{call.name} needs READ COMMITTED, but the transaction is at {str(level).upper()}. {call.remedy} Do not "
+            f"{call.name} needs READ COMMITTED, but the transaction is at {level.upper()}. {call.remedy} Do not "
             "lower the level of your own transactions: they could then lose updates."
         )

@@ -11,7 +11,7 @@ from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.messages import FUNCTION_KEY
@@ -32,9 +32,6 @@ GROW_AFTER_SECONDS: Final = 10.0
 """How long a worker keeps its claims smaller after it has had to release tasks."""
 NEEDLESS_FAILURES_MAX: Final = 3
 LABELS_MAX: Final = 50_000
-RAISED_ALONE: Final = "raised alone"
-"""The label of a task whose last attempt failed by an exception of its own, as every task does during an outage."""
-Identity = tuple[str, str, object, str]
 CARRIED_APART: Final = (
     "Tasks of {name} cannot share a call, because their carried values differ. That is intended for a tenant. If it is "
     "a value such as a request id, declare the function on a second App that does not carry it."
@@ -67,6 +64,16 @@ class _Postponements:
     task_count: int
 
 
+class _RaisedAlone(NamedTuple):
+    """The label of a task whose last attempt failed by an exception of its own, as every task does during an outage."""
+
+    attempt: int
+
+
+_Label = _Postponements | _RaisedAlone
+Identity = tuple[str, str, _Label | None, str]
+
+
 class Batcher:
     """The tasks of one queue that are claimed and have no slot yet, in groups of one call each.
 
@@ -90,7 +97,7 @@ class Batcher:
         self.outages = Outages(callee.batch or 0)
         self._needed_size = tasks_max
         """How much of the last claim would have been enough for its largest call."""
-        self._labels: OrderedDict[str, object] = OrderedDict()
+        self._labels: OrderedDict[str, _Label] = OrderedDict()
         """What this worker remembers about tasks that will return. Only tasks with the same label share a call."""
         self._splits: dict[Attempt, _Split] = {}
         self._needless_failures = 0
@@ -138,7 +145,7 @@ class Batcher:
     def _may_merge(self, attempt: Attempt) -> bool:
         """Return whether a task can afford to lose this attempt to another task's timeout or crash."""
         claim = attempt.claim
-        cannot_have_hung = claim.attempt == 1 or self._labels.get(claim.task_id) == (RAISED_ALONE, claim.attempt - 1)
+        cannot_have_hung = claim.attempt == 1 or self._labels.get(claim.task_id) == _RaisedAlone(claim.attempt - 1)
         return cannot_have_hung and can_spare_attempt(self._queue, attempt) and claim.budget_usd is None
 
     def _identity(self, attempt: Attempt) -> Identity:
@@ -173,7 +180,7 @@ class Batcher:
 
     def _take_probe(self) -> Attempt | None:
         split_tasks = (member for group in self._begun for member in group)
-        if (probe := self.outages.probing.choose(split_tasks, self.outages.suspects)) is None:
+        if (probe := self.outages.choose_probe(split_tasks)) is None:
             return None
         others = ([member for member in group if member is not probe] for group in self._begun)
         self._begun = deque(filter(None, others))
@@ -188,7 +195,7 @@ class Batcher:
         if not isinstance(call, MergedCall):
             return
         for member in call.errors:
-            self._label(member, (RAISED_ALONE, member.claim.attempt))
+            self._label(member, _RaisedAlone(member.claim.attempt))
         if call.doubted and call.results:
             self._size.notice_loss(items, now)
         elif call.interrupts.has_timed_out() and ending.kind is Kind.FAILED and self._size.notice_timeout(items, now):
@@ -196,11 +203,8 @@ class Batcher:
 
     def throttle_seconds(self, call: MergedCall, ending: Ending, now: float) -> float:
         """Return how long to wait after a call, before its tasks are merged again. Usually that is 0."""
-        if ending.kind is Kind.DONE:
-            self.outages.throttling.notice_success(call)
-        elif ending.may_be_outage and (split := self._splits.get(call.members[0])) is not None:
-            return self.outages.throttling.notice_failure(call, ending.error_kind, split.failed_calls, now)
-        return 0.0
+        split = self._splits.get(call.members[0])
+        return self.outages.throttle_seconds(call, ending, None if split is None else split.failed_calls, now)
 
     def split(self, call: MergedCall) -> dict[Attempt, Interruption]:
         """Let a call's tasks without an outcome run again, in smaller calls. Return those with lost claims instead."""
@@ -242,7 +246,7 @@ class Batcher:
             self._labels = OrderedDict(pair for pair in self._labels.items() if not isinstance(pair[1], _Postponements))
             self._new = deque(self._grouped([attempt for group in self._new for attempt in group], is_failing=False))
 
-    def _label(self, attempt: Attempt, label: object) -> None:
+    def _label(self, attempt: Attempt, label: _Label) -> None:
         self._labels[attempt.claim.task_id] = label
         if len(self._labels) > LABELS_MAX:  # Other workers may have ended them.
             self._labels.popitem(last=False)
@@ -265,7 +269,7 @@ class Batcher:
     def notice_ending(self, attempt: Attempt, ending: Ending) -> None:
         """Remember a task that has failed by itself. Warn if merged calls keep failing although no task is to blame."""
         if ending.kind is Kind.FAILED and attempt.has_slot and attempt.interruption is None:
-            self._label(attempt, (RAISED_ALONE, attempt.claim.attempt))
+            self._label(attempt, _RaisedAlone(attempt.claim.attempt))
         elif ending.kind is Kind.DONE:
             self._labels.pop(attempt.claim.task_id, None)
         if (split := self._splits.pop(attempt, None)) is None:

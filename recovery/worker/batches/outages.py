@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.network_errors import SERVER_BUSY
@@ -231,8 +231,15 @@ class Throttling:
         return self._waits * FIRST_WAIT_SECONDS
 
 
+class SetAside(NamedTuple):
+    """The delay of the tasks that are set aside, and how long the worker may wait at most before it tries others."""
+
+    delay_seconds: float
+    wait_seconds_max: float
+
+
 class Outages:
-    """Combines probing, suspects, sparing and throttling for one function."""
+    """Combines probing, suspects, sparing and throttling for one function. The worker uses only its methods."""
 
     def __init__(self, batch: int) -> None:
         self.probing = Probing(batch)
@@ -269,3 +276,28 @@ class Outages:
         if self._sparing.spares(task_id, is_near_outage=any(each.is_active(now) for each in phases)):
             return frozenset((self.throttling.helped_against, *self._sparing.error_kinds))
         return frozenset()
+
+    def blocks_calls(self, now: float) -> bool:
+        """Return whether other calls must wait for a probe."""
+        return self.probing.blocks_calls(now)
+
+    def choose_probe(self, split_tasks: Iterable[Attempt]) -> Attempt | None:
+        """Return the task to run alone next, if a probe is due."""
+        return self.probing.choose(split_tasks, self.suspects)
+
+    def throttle_seconds(self, call: Attempt, ending: Ending, failures_in_split: int | None, now: float) -> float:
+        """Record the end of a merged call, and return how long to wait before its tasks are merged again."""
+        if ending.kind is Kind.DONE:
+            self.throttling.notice_success(call)
+        elif ending.may_be_outage and failures_in_split is not None:
+            return self.throttling.notice_failure(call, ending.error_kind, failures_in_split, now)
+        return 0.0
+
+    def set_aside(self, suspects: Sequence[Attempt], now: float) -> SetAside:
+        """Record that the other tasks of a failed probe's call get a long delay."""
+        wait_seconds_max = self.suspects.set_aside(suspects, self.successes, now)
+        return SetAside(self.suspects.delay_seconds(now), wait_seconds_max)
+
+    def recall_suspects(self) -> bool:
+        """Return whether tasks were set aside since the last call. The caller must then end their delay."""
+        return self.suspects.recall()

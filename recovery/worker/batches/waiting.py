@@ -72,7 +72,7 @@ class Batches:
             while (
                 slots.free > 0
                 and batcher.has_tasks()
-                and not batcher.outages.probing.blocks_calls(state.now())
+                and not batcher.outages.blocks_calls(state.now())
                 and not state.stopping
             ):
                 if is_sequential and (calls or self._run.running):
@@ -116,9 +116,9 @@ class Batches:
         elif seconds := batcher.outages.notice_end(call, ending, now):
             reason = FAILING.format(error=ending.error)
             suspects = batcher.take_begun()
-            longest_seconds = batcher.outages.suspects.set_aside(suspects, batcher.outages.successes, now)
-            slots.wait_out(call, reason, min(seconds, longest_seconds), now)
-            self._put_behind(batcher, suspects, reason, batcher.outages.suspects.delay_seconds(now))
+            aside = batcher.outages.set_aside(suspects, now)
+            slots.wait_out(call, reason, min(seconds, aside.wait_seconds_max), now)
+            self._put_behind(batcher, suspects, reason, aside.delay_seconds)
         elif ending.kind is Kind.DONE:
             slots.recall_suspects()
 

@@ -10,9 +10,9 @@ from typing import Final
 from recovery.errors import RecoveryError
 from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.messages.keys import WAIT_MS, KeySql
-from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.unit_runner import UnitRunner
 
 FIRST_WAIT_MS: Final = 500
 """How long the task's slot waits for the key. Most senders commit as soon as the function has freed its rows."""

@@ -5,7 +5,6 @@ Sessions and transactions are referenced weakly, so that a forgotten session sti
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -16,15 +15,12 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 import sqlalchemy as sa
 
 from recovery.storage.backends.base import is_autocommit
+from recovery.storage.callers.write_patterns import CHANGES_ROWS
 from recovery.worker.sessions.detached_objects import was_assigned_since
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
-CHANGES_ROWS: Final = re.compile(
-    r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:WITH\b.*[()]\s*)?(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE)\s",
-    re.IGNORECASE | re.DOTALL,
-)
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
 

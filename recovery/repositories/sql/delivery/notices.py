@@ -23,9 +23,9 @@ from recovery.repositories.sql.common import Sql, among_parameter, is_among
 from recovery.repositories.sql.delivery.replies import DeliverySql, ReplyLeases
 from recovery.repositories.sql.entries import NOTICE
 from recovery.repositories.sql.leases import claimable_rows, state_columns
+from recovery.repositories.sql.lookups import LookupSql
+from recovery.repositories.sql.queries import as_task, stored_tasks
 from recovery.repositories.sql.rows import ClaimableRow, NumberedRow, ReplyRow, StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task, stored_tasks
 from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.backends.sql import unindexed_number
 from recovery.storage.clock import NOW, NOW_ONCE

@@ -15,11 +15,11 @@ from recovery.model.inputs.new_messages import NewMessage, make_child
 from recovery.model.messages import Ack, AuthContext
 from recovery.model.suggestions import suggested
 from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.locking import TaskLeases
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
+from recovery.repositories.sql.queries import as_task
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.unit import Unit
 from recovery.short_ids import short_id
 

@@ -11,11 +11,11 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.repositories.sql.common import Sql, among_parameter, is_among, joined_by_number
 from recovery.repositories.sql.entries import DATABASE, RESTORE, RETENTION, JournalEntrySql
+from recovery.repositories.sql.locking import NOT_RESUMABLE, TaskLeases
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position
 from recovery.repositories.sql.rows import NumberedRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.repositories.sql.tasks.locking import NOT_RESUMABLE, TaskLeases
 from recovery.storage.backends.sql import unindexed_number
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, first_fence, in_state, is_running

@@ -14,13 +14,13 @@ from recovery.model.suggestions import suggested
 from recovery.model.validation import safe_text
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntrySql
+from recovery.repositories.sql.locking import TaskLeases
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.retries.retry_plans import RetryPlanSql, has_ended_badly
 from recovery.repositories.sql.retries.retrying import RetrySql
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling, has_unknown_outcome
 from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
-from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
 from recovery.short_ids import short_id
 

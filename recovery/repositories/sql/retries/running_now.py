@@ -12,8 +12,8 @@ from recovery.model.validation import safe_text
 from recovery.model.workflows.steps import StepKind
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import RUN_NOW, JournalEntrySql
-from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupSql
+from recovery.repositories.sql.locking import TaskLeases
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.short_ids import short_id
 from recovery.storage import topics
 

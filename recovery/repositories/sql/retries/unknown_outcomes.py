@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
 from recovery.repositories.sql.entries import OUTCOME_UNKNOWN, RESOLVE, RETRY
-from recovery.repositories.sql.tasks.queries import stored_reason
+from recovery.repositories.sql.queries import stored_reason
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.storage.backends.sql import unindexed_text
 from recovery.storage.clock import NOW_ONCE

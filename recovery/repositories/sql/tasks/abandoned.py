@@ -20,12 +20,12 @@ from recovery.model.inputs.new_messages import HOOK_PREFIX, NewMessage, message_
 from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, function_of
 from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import CANCEL, HOOK, RESOLVE, RETRY, JournalEntrySql
+from recovery.repositories.sql.locking import TaskLeases
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
+from recovery.repositories.sql.queries import decoded
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.lists import may_have_function
-from recovery.repositories.sql.tasks.locking import TaskLeases
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import decoded
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.short_ids import short_id
 from recovery.storage.backends.sql import unindexed_number, unindexed_text

@@ -12,12 +12,12 @@ from recovery.model import states
 from recovery.model.encoding.canonical import retried_task_id
 from recovery.model.messages import Actor, AuthContext
 from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.keys import KeySql, blocked_tasks, key_name
-from recovery.repositories.sql.public import UnitRunner
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
+from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.callers.async_sessions import noting_other_tasks
 

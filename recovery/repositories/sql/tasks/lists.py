@@ -21,11 +21,11 @@ from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.sql.common import Sql, by_number, first_by
 from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind
+from recovery.repositories.sql.lookups import LookupSql
+from recovery.repositories.sql.queries import as_task, decoded, stored_reason, stored_tasks
 from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task, decoded, stored_reason, stored_tasks
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
 from recovery.storage.backends.sql import byte_length, is_any, text_after, unindexed_text
 from recovery.storage.clock import NOW_ONCE

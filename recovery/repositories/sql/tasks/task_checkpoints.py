@@ -15,8 +15,8 @@ from recovery.model.messages import Claim
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import TASK, EntryKind
 from recovery.repositories.sql.leases import Requeue
+from recovery.repositories.sql.locking import NOT_RESUMABLE, TaskLeases
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
-from recovery.repositories.sql.tasks.locking import NOT_RESUMABLE, TaskLeases
 
 CHUNK_STORED: Final = "a chunk was stored"
 

@@ -25,11 +25,11 @@ from recovery.model import states
 from recovery.model.workload import slots_of
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.limits.start_limits import LimitRow, LimitSql, TenantUsage
+from recovery.repositories.sql.queries import each_priority
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.tasks.claimable import (
     LIMIT,
     ONE,
-    PRIORITIES,
     SearchRow,
     in_claim_order,
     is_unpaused,
@@ -46,6 +46,8 @@ from recovery.storage.schema import DELAYED_GROUP, TENANT_GROUP, Tables, in_stat
 
 REGROUPED_MAX: Final = 200
 """The most tasks of each priority that one claim adds to the index."""
+UNKNOWN_PLACES: Final = REGROUPED_MAX
+"""The free places of a queue in which some tasks' tenants are unknown, until a claim puts them into their groups."""
 ENDED_DELAYS_MAX: Final = 10_000
 """The most delayed tasks of each priority that one claim puts into their tenants' groups."""
 QUEUE: Final = sa.bindparam("of_queue", type_=sa.Text)
@@ -71,10 +73,10 @@ class TenantRow(Row):
 class TurnSql(Sql):
     """Finds the tasks whose turn it is, in one queue that has a `per_tenant` limit."""
 
-    def __init__(self, unit: Unit, limit: LimitRow, usage: TenantUsage) -> None:
+    def __init__(self, unit: Unit, limit: LimitRow, usage: TenantUsage | None = None) -> None:
         super().__init__(unit)
         self._limit = limit
-        self._usage = usage
+        self._usage = LimitSql(unit).tenant_usage(limit) if usage is None else usage
 
     def lock_next(self, count: int, *, with_isolated: bool) -> list[SearchRow]:
         """Lock up to `count` tasks, and return them in the order of their turns. Lock the queue's limits first."""
@@ -93,24 +95,29 @@ class TurnSql(Sql):
         return rows
 
     def free_places(self) -> int:
-        """Return how many starts the next two tenants have left, which tells none, one and several apart."""
+        """Return 0 or 1 if the limit leaves room for only that many tasks, or else more. This only reads."""
         levels = self._priorities()
         if any(level.has_ended_delay or level.has_unindexed for level in levels):
-            return REGROUPED_MAX  # Their tenants are unknown until a claim has put them into their groups.
+            return UNKNOWN_PLACES
         tenants = {tenant for level in levels for tenant in self._next_tenants(level.priority, 2)}
         return sum(map(self._usage.starts, tenants))
 
-    def held_back_tenants(self, seconds: float) -> list[str | None]:
+    @classmethod
+    def held_back_tenants(cls, unit: Unit, queue: str, seconds: float) -> list[str | None]:
         """Return the tenants that wait for their limit or a pause, or none if another has waited for `seconds`.
 
         A tenant that is between two tasks waits for its limit too, if the idle slots are enough to reach it.
         """
+        limit = LimitSql(unit).of_queues([queue]).get(queue)
+        if limit is None or not limit.per_tenant:
+            return []
+        turns = cls(unit, limit)
         held_back: set[str | None] = set()
         late: set[str | None] = set()
-        for level in self._priorities():
-            late.update(self._waiting(level.priority, self._next_tenants(level.priority, REGROUPED_MAX), seconds))
-            held_back.update(self._waiting(level.priority, self._usage.stopped_tenants(), 0.0))
-        if late and sum(map(self._usage.starts, late)) > min(self._idle_slots(), self._limit.starts()):
+        for level in turns._priorities():
+            late.update(turns._waiting(level.priority, turns._next_tenants(level.priority, REGROUPED_MAX), seconds))
+            held_back.update(turns._waiting(level.priority, turns._usage.stopped_tenants(), 0.0))
+        if late and sum(map(turns._usage.starts, late)) > min(turns._idle_slots(), limit.starts()):
             return []
         return list(held_back | late)
 
@@ -161,20 +168,6 @@ class TurnSql(Sql):
         return {"of_queue": self._limit.queue, "of_priority": priority}
 
 
-def free_places(unit: Unit, limit: LimitRow) -> int:
-    """Return 0 or 1 if a `per_tenant` limit leaves room for only that many tasks, or else more. This only reads."""
-    return TurnSql(unit, limit, LimitSql(unit).tenant_usage(limit)).free_places()
-
-
-def held_back_tenants(unit: Unit, queue: str, seconds: float) -> list[str | None]:
-    """Return the tenants that wait for their limit or a pause, unless another's task has waited for `seconds`."""
-    limits = LimitSql(unit)
-    row = limits.of_queues([queue]).get(queue)
-    if row is None or not row.per_tenant:
-        return []
-    return TurnSql(unit, row, limits.tenant_usage(row)).held_back_tenants(seconds)
-
-
 def count_claimable(unit: Unit, queue: str, tenants: list[str]) -> dict[str, int]:
     """Count the claimable tasks of those of these tenants that have any, without reading the other tenants' groups."""
     if not tenants:
@@ -197,10 +190,6 @@ def _listed_groups() -> sa.TableValuedAlias:
     return json_values(sa.bindparam("groups", type_=sa.Text)).table_valued(sa.column("value", sa.Text), name="names")
 
 
-def _each_priority() -> sa.ColumnElement[int]:
-    return PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
-
-
 def _indexed(tasks: Any, priority: sa.ColumnElement[int]) -> sa.Select[Any]:
     """Build the query for the tasks that the index of turns has for the queue and one priority."""
     rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.seen_available_at.is_not(None))
@@ -216,7 +205,7 @@ def _claimable_in(tasks: Any, priority: sa.ColumnElement[int], group: Any) -> sa
 @cache
 def _priorities(tables: Tables) -> sa.Executable:
     tasks: Any = tables.tasks.alias("t")
-    priority = _each_priority()
+    priority = each_priority()
     oldest = in_claim_order(tasks, QUEUE, priority, has_bookmark=False).limit(ONE)
     # Scan backwards from the current time, because PostgreSQL's dead rows are at the start of the index.
     newest = oldest.order_by(None).order_by(tasks.c.available_at.desc())
@@ -283,7 +272,7 @@ def _claimable_counts(tables: Tables) -> sa.Executable:
         in_state(tasks, states.PENDING),
         tasks.c.seen_available_at.is_not(None),
         tasks.c.queue == QUEUE,
-        is_any(turn_priority(tasks), sa.select(_each_priority()).scalar_subquery()),
+        is_any(turn_priority(tasks), sa.select(each_priority()).scalar_subquery()),
         is_any(turn_group(tasks), sa.select(_listed_groups().c.value).scalar_subquery()),
         unindexed_number(tasks.c.available_at) <= NOW_ONCE,
     )

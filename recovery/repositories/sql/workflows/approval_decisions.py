@@ -13,11 +13,11 @@ from recovery.model.messages import Approval, Claim
 from recovery.model.workflows.approvals import YES, ApprovalRequirement, Decision
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql, comment_of
+from recovery.repositories.sql.locking import NOT_RESUMABLE, checked_resumable
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.retries.new_retries import NewRetrySql
 from recovery.repositories.sql.rows import StoredTaskRow, TaskRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.repositories.sql.tasks.locking import NOT_RESUMABLE, checked_resumable
-from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.approval_questions import ApprovalQuestionSql, Asked
 

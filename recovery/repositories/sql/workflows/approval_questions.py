@@ -21,10 +21,10 @@ from recovery.model.workflows import new_steps
 from recovery.model.workflows.approvals import NO, YES, question_place, question_text
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import APPROVAL, TASK, EntryKind, EntryRow, JournalEntrySql
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
+from recovery.repositories.sql.queries import as_task
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.short_ids import short_id
 

@@ -12,9 +12,9 @@ from recovery.model.messages import Ack
 from recovery.model.workflows.events import arrival
 from recovery.model.workflows.steps import Note, StepNote
 from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.repositories.sql.tasks.lookups import LookupSql
 from recovery.repositories.sql.workflows.event_waits import EventWaitSql
 from recovery.repositories.sql.workflows.step_storage import StepNoteSql
 

@@ -18,10 +18,10 @@ from recovery.model.validation import checked_comment, checked_text, encoded_jso
 from recovery.model.workflows.approvals import is_approval
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import COMMENT, JournalEntrySql
+from recovery.repositories.sql.lookups import LookupSql
+from recovery.repositories.sql.queries import as_task, stored_tasks
 from recovery.repositories.sql.rows import StoredTaskRow, TaskRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
-from recovery.repositories.sql.tasks.lookups import LookupSql
-from recovery.repositories.sql.tasks.queries import as_task, stored_tasks
 from recovery.repositories.sql.workflows.approval_decisions import ApprovalSql
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.backends.sql import unindexed_number

@@ -13,7 +13,7 @@ from recovery.model.carrying import decoded_values
 from recovery.model.encoding.canonical import own_message_id, retried_task_id
 from recovery.model.frozen import fast_constructor
 from recovery.model.messages import Claim, Task
-from recovery.model.options import STORED_OPTIONS
+from recovery.model.options import PRIORITY_MAX, STORED_OPTIONS
 from recovery.repositories.sql.common import by_number, first_by, is_among, joined_by_number
 from recovery.repositories.sql.entries import RESOLVE, SUPERSEDED, TASK
 from recovery.repositories.sql.limits.budgets import budget_column, cost_columns, rounded
@@ -100,6 +100,12 @@ def queue_names() -> sa.ColumnElement[str]:
         .table_valued(sa.column("value", sa.Text), name="names")
         .c.value
     )
+
+
+def each_priority() -> Any:
+    """Build a column with a row for each priority, highest first. The indexes are sorted by time only within one."""
+    rows = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
+    return rows.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
 
 
 def last_pending(tasks: Any, queue: sa.ColumnElement[str]) -> sa.Select[Any]:

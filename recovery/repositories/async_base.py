@@ -1,4 +1,4 @@
-"""Turn synchronous methods into coroutines, so that the async classes need no implementation of their own."""
+"""The base of the async classes. It turns synchronous methods into coroutines, so they need no code of their own."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 from recovery.compat.deprecation import warns_like
 from recovery.errors import Misconfigured
-from recovery.repositories.sql.public import RepositoryBase, checked_settings
+from recovery.repositories.base_classes import RepositoryBase, checked_settings
 from recovery.storage.callers.async_sessions import AsyncBind, is_async, lock_of
 from recovery.storage.callers.orm_sessions import is_instance, session_of
 from recovery.storage.callers.savepoints import checked_backend

@@ -15,8 +15,8 @@ from recovery.model.encoding.canonical import retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, is_among
+from recovery.repositories.sql.queries import any_open, as_task, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
-from recovery.repositories.sql.tasks.queries import any_open, as_task, tasks_by_id
 from recovery.storage.clock import NOW_ONCE
 
 

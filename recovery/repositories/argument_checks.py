@@ -9,9 +9,9 @@ from typing import Any, Final, TypeVar
 from recovery.errors import InvalidEnvelope
 from recovery.model.filters import PAGE_MAX
 from recovery.model.inputs.new_messages import NewMessage, listed_message, own_message
-from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, SENDER, DefaultNumber, Duration, Message, Payload, Task
-from recovery.model.options import EXPIRES_IN_MAX, OPTIONS, replacing_alternatives
-from recovery.model.validation import BATCH_MAX, checked_int, checked_seconds
+from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, SENDER, DefaultNumber, Message, Payload, Task
+from recovery.model.options import OPTIONS, replacing_alternatives
+from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.storage.settings import Settings
 
 R = TypeVar("R")
@@ -50,11 +50,6 @@ def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[Ne
         except InvalidEnvelope as error:
             raise InvalidEnvelope(f"messages[{index}]: {error}", field=error.field, limit=error.limit) from None
     return checked
-
-
-def checked_expiry(expires_in: Duration) -> float:
-    """Validate the `expires_in` argument of a retry, and return it in seconds."""
-    return checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
 
 
 def checked_page(limit: int, after: Task | None) -> int:
