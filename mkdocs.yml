@@ -55,10 +55,10 @@ nav:
       - Contract: docs/reference/contract.md
       - docs/reference/edge-cases.md
       - docs/reference/agent-protocols.md
-      - docs/reference/fault-tests.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/earlier-releases.md
   - Internals:
+      - docs/internals/follow-a-task.md
       - docs/internals/architecture.md
       - docs/internals/guarantees.md
       - CONTRIBUTING.md

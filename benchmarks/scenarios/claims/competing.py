@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from itertools import islice
 
-from recovery.repositories.sql.tasks.bookmarks import BUSY_CLAIMS
+from recovery.repositories.sql.bookmarks import BUSY_CLAIMS
 
 from ...harness import server
 from ...harness.commands import Command, recovery_work
