@@ -390,3 +390,22 @@ def test_8_20_a_shortened_traceback_keeps_its_first_cause(queue):
     run_claimable(queue, lambda payload: wrap(40))
     (traceback,) = queue.explain(task_id).tracebacks
     assert (len(traceback.text), "ZeroDivisionError" in traceback.text) == (8_000, True)
+
+
+@pytest.mark.parametrize("order", [("job", "fails"), ("fails", "job")])
+def test_4_45_a_chunk_and_a_failure_can_be_stored_together(queue, order):
+    app = App()
+    app.queue("default", slots=2)
+
+    @app.task
+    async def job(page: int = 0):
+        return NextChunk(page=page + 1).delayed(delay=60)
+
+    @app.task
+    async def fails():
+        raise ConnectionError
+
+    queue.send_all(app.tasks[name].message() for name in order)
+    run_claimable(queue, app)
+    assert [open_job.chunks for open_job in queue.overview().jobs] == [1]
+    assert queue.count_tasks(state="retrying") == 1
