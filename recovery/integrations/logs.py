@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final
 
-from recovery.handlers import logged_claim
+from recovery.handlers import logged_claim, possible_attempts
 from recovery.model.messages import Claim
+from recovery.model.secrets import masked_error
 from recovery.storage.log import logger
 
 TASK_FIELDS: Final = ("task_id", "function", "queue", "attempt")
@@ -61,7 +62,14 @@ class JsonFormatter(logging.Formatter):
                 line.setdefault(name, value)
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
+        # A library may log a secret, as httpx does with each request's URL. Our own records have none.
+        if not record.name.startswith(logger.name) and (secrets := _running_secrets()):
+            line |= {name: masked_error(line[name], secrets) for name in line.keys() & {"message", "traceback"}}
         return json.dumps(line, default=str, skipkeys=True)
+
+
+def _running_secrets() -> set[str]:
+    return set[str]().union(*(attempt.secrets for attempt in possible_attempts()))
 
 
 def log_as_json() -> None:

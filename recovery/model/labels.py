@@ -120,8 +120,11 @@ def subject_of(function: str | None, queue: str | None) -> str:
 
 def asked_text(payload: object) -> str | None:
     """Return a one-line excerpt of the payload's `prompt` or `question` field, or None if it has neither."""
-    texts = map(payload.get, TEXT_FIELDS) if isinstance(payload, dict) else ()
-    return next((shortened(masked_urls(text)) for text in texts if isinstance(text, str) and text.strip()), None)
+    fields = payload if isinstance(payload, dict) else {}
+    for name in TEXT_FIELDS:
+        if isinstance(text := fields.get(name), str) and text.strip():
+            return shortened(text if name == "question" else masked_urls(text))
+    return None
 
 
 def logged_name(task: Named) -> str:

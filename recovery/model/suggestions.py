@@ -27,7 +27,8 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
     `command` is trusted, and is not quoted. An option that is True becomes a flag; None and False are omitted. For
     example, `suggested("list", state="failed", queue="a b")` returns `recovery list --state failed --queue 'a b'`.
     """
-    database = _database[-1] or _own_options.get() or {}
+    is_in_command = len(_database) > 1
+    database = _database[-1] if is_in_command else _own_options.get() or {}
     options |= {name: value for name, value in database.items() if name not in options}
     flags = []
     for name, value in options.items():

@@ -144,20 +144,28 @@ def _package_of(code: object) -> str:
 def _is_of_other_library(error: BaseException, handler: object) -> bool:
     """Return whether an error's class is from an installed package, other than a client's, ours or the handler's."""
     kind = type(error)
+    handler = getattr(handler, "func", handler)  # It may be a partial.
     if _package_of(kind) in CLIENT_PACKAGES or _package_of(kind) in ("recovery", _package_of(handler)):
         return False
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    return file is not None and (not handlers.is_users_file(file) or _is_in_a_record(file))
+    if (file := _file_of(kind)) is None:
+        return False
+    return not handlers.is_users_file(file) or _record_of(file) not in (None, _record_of(_file_of(handler)))
+
+
+def _file_of(code: object) -> str | None:
+    return getattr(sys.modules.get(getattr(code, "__module__", "")), "__file__", None)
 
 
 @cache
-def _is_in_a_record(file: str) -> bool:
-    """Return whether an installer has listed a file in a package's RECORD, as after `pip install --target`."""
+def _record_of(file: str | None) -> Path | None:
+    """Return the RECORD in which an installer has listed a file, as after `pip install --target`."""
+    if file is None:
+        return None
     path = Path(file).absolute()
     for folder in path.parents:
-        with suppress(OSError):
+        with suppress(OSError, csv.Error):
             for record in folder.glob("*.dist-info/RECORD"):
                 rows = csv.reader(record.read_text("utf-8", "replace").splitlines())
                 if [path.relative_to(folder).as_posix()] in (row[:1] for row in rows):
-                    return True
-    return False
+                    return record
+    return None

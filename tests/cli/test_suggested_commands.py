@@ -11,6 +11,7 @@ import recovery
 from recovery import App, Queue, SchemaMismatch
 from recovery.worker import Worker
 from tests.migrations.engines import in_revision, plain_engine, run, table_names
+from tests.plugins.service import Api
 
 COMMAND = re.compile(r"recovery ((?:migrate|purge|retry|schedule remove) .*?)(?=\.\s|\.$|$)", re.MULTILINE)
 
@@ -94,3 +95,16 @@ def test_the_command_that_removes_a_schedule(command, queues, clock, caplog):
     Worker(queues[0], new).step()
     paste(command, caplog.text)
     assert [len(queue.schedules()) for queue in queues] == [0, 1]
+
+
+@pytest.mark.slow
+def test_the_commands_of_a_service_are_for_its_clients(command, queues, clock):
+    clock.advance(time.time() - clock.now)
+    queues[0].send("mail", {}, max_attempts=1)
+    queues[0].fail(queues[0].claim("worker", queues=["mail"]), "no answer")
+    command.environment["RECOVERY_TOKEN"] = token = queues[0].create_token("root", operates=True)
+    url = Api(command, "serve", "--table-prefix", "reports_").url
+    with Queue.open(url.replace("://", f"://:{token}@")) as client:
+        (concern,) = client.overview().attention
+    paste(command, concern.groups[0].retry_command, "--yes", "--url", url)
+    assert queues[0].count_tasks(state="pending") == 1

@@ -15,7 +15,7 @@ SQL_FOLDER = ROOT / "recovery/repositories/sql"
 SECTION = re.compile(r"^#+ `(\w+)`\n\n```sql\n(.*?)```", re.MULTILINE | re.DOTALL)
 STATEMENT = re.compile(r"-- (\S+): (\S+)\n(.*?);\n", re.DOTALL)
 CLAUSE = re.compile(r"INSERT INTO \w+|UPDATE \w+ SET|FROM \w+|ON CONFLICT .*? NOTHING|FOR NO KEY UPDATE|SKIP LOCKED")
-COLUMN = re.compile(r"(?<![:'\w])[a-z_]+")
+COLUMN_OR_STATE = re.compile(r"'\w+'|(?<![:'\w])[a-z_]+")
 
 
 def follow_a_task(connection, call):
@@ -37,11 +37,11 @@ def statements_by_method(connection):
         statements[method.__name__] = []
         return method(*args, **options)
 
-    def note(_connection, _cursor, statement, *_):
+    def note(_connection, _cursor, statement, parameters, *_):
         codes = [frame.f_code for frame, _ in traceback.walk_stack(None)]
         functions = {(Path(code.co_filename), code.co_qualname) for code in codes}
         if any(name.partition(".")[0].endswith("Sql") for _, name in functions):
-            statements[next(reversed(statements))].append((statement, functions))
+            statements[next(reversed(statements))].append((f"{statement} {parameters}", functions))
 
     follow_a_task(connection, call)  # The first calls also check the tables and read the limits.
     statements.clear()
@@ -62,7 +62,7 @@ def test_the_statements_are_those_of_the_general_path(backend, plain_engine, mon
         for (file, function, text), (statement, functions) in zip(statements, real[method], strict=True):
             assert (SQL_FOLDER / file, function) in functions
             clauses = [each for each in CLAUSE.findall(text) if backend == "postgresql" or not is_lock(each)]
-            assert [part for part in (*clauses, *COLUMN.findall(text)) if part not in statement] == []
+            assert [part for part in (*clauses, *COLUMN_OR_STATE.findall(text)) if part not in statement] == []
 
 
 def is_lock(clause):

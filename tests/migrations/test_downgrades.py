@@ -135,7 +135,7 @@ def test_9_13_undoing_ones_own_revision_keeps_a_queue_that_is_in_use(queue, data
     queue.send("default", {})
     with unchanged(), in_revision(database_url):
         alembic_downgrade("0024")
-    assert "recovery migrate --down-to 0024 --discard" in caplog.text
+    assert re.search(r"recovery migrate --url \S+ --down-to 0024 --discard", caplog.text)
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from typing import Annotated
 import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import BaseModel, Field, SecretStr, field_serializer
 
 from recovery import App, InvalidEnvelope, Misconfigured, NextChunk, Postponed
 from recovery.integrations.encryption import Encrypted
@@ -30,6 +30,14 @@ both_modes = pytest.mark.parametrize("mode", ["raise", "warn"])
 class Mail(BaseModel):
     subject: str
     link: Annotated[Secret, Field(min_length=8)]
+
+
+class Revealing(BaseModel):
+    link: Secret
+
+    @field_serializer("link")
+    def reveal(self, link):
+        return link.get_secret_value()
 
 
 @dataclass
@@ -92,6 +100,9 @@ def test_4_48_the_stored_form():
         (list[Secret], [SECRET, TEXT]),
         (list[Secret], TEXT),
         (Login, Login(TEXT)),
+        (Revealing, Revealing(link=TEXT)),
+        (list[Revealing] | None, [Revealing(link=TEXT)]),
+        (Secret, SecretStr(None)),
         (Mail, {"subject": "Reset", "link": TEXT}),
         (Mail, Mail.model_construct(subject="Reset", link=TEXT)),
         (Annotated[Secret, Field(max_length=3)], SECRET),
@@ -104,7 +115,7 @@ def test_4_48_plain_text_is_never_sent(mode, annotation, value):
 
 
 def test_4_48_a_refusal_has_the_remedy():
-    with pytest.raises(InvalidEnvelope, match=r"send SecretStr\(text\)"):
+    with pytest.raises(InvalidEnvelope, match=r"Send SecretStr\(text\)"):
         receiver(Secret).message(TEXT)
     with pytest.raises(InvalidEnvelope, match=r"Annotated\[SecretStr, Encrypted"):
         receiver(SecretStr).message(SECRET)

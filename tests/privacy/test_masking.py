@@ -1,6 +1,7 @@
 """Declared secrets in errors, and the secrets of links in arguments (clause 8.21)."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from pydantic import SecretStr
@@ -13,6 +14,16 @@ from tests.plugins.service import ApiInThread, Visitor
 PATH = "/services/T01/Zq9xW7"
 URL = f"https://hooks.test{PATH}"
 LINK = "https://a.test/?token=Zq9xW7"
+LOGS_ITS_REQUEST = f"""
+import logging, recovery
+app = recovery.App()
+url = {URL!r}
+
+@app.task
+def notify():
+    recovery.mask(url)
+    logging.getLogger("httpx").info("POST %s", url, exc_info=ConnectionError(url))
+"""
 
 
 @pytest.mark.parametrize("secret", [URL, SecretStr(URL)])
@@ -32,6 +43,21 @@ def test_8_21_a_declared_secret_is_masked_in_its_attempt_alone(open_queue, way, 
     assert URL in plain
 
 
+def test_8_21_a_thread_of_the_task_can_declare_it_but_on_start_cannot(open_queue, way):
+    way.app.on_start(lambda: recovery.mask("not-declared"))
+
+    @way.task(max_attempts=1)
+    def notify():
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(recovery.mask, URL).result()
+        raise ConnectionError(f"{URL} not-declared")
+
+    shop = open_queue(principal="shop")
+    task_id = shop.send(notify.message()).task_id
+    run_claimable(shop, way.app)
+    assert "*** not-declared" in shop.task(task_id).reason
+
+
 def test_8_21_a_secret_is_declared_for_each_task_of_a_batch(open_queue):
     app = App()
 
@@ -47,6 +73,14 @@ def test_8_21_a_secret_is_declared_for_each_task_of_a_batch(open_queue):
     assert set(errors) == {"ConnectionError: 429 for ***"}
 
 
+def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
+    (command.folder / "shop.py").write_text(LOGS_ITS_REQUEST)
+    with Queue.open(command.url, principal="shop") as queue:
+        queue.send("default", {"recovery:function": "notify"})
+    ran = command.run("work", "--app", "shop:app", "--drain", "--log-format", "json")
+    assert ('"POST ***"' in ran.err, "ConnectionError: ***" in ran.err, PATH in ran.err) == (True, True, False)
+
+
 def test_8_21_outside_a_task_it_only_checks_the_type():
     assert recovery.mask(URL) is None
     with pytest.raises(InvalidEnvelope, match="a str or a SecretStr, not bytes"):
@@ -56,7 +90,7 @@ def test_8_21_outside_a_task_it_only_checks_the_type():
 @pytest.mark.parametrize("others", [{}, {"recovery:function": "mail"}, {"prompt": f"Open {LINK}"}])
 def test_8_21_a_links_token_is_masked_for_people_only(command, others):
     with Queue.open(command.url, principal="shop") as queue:
-        task_id = queue.send("mail", {"link": LINK, **others}).task_id
+        task_id = queue.send("mail", {"an_id": 7, "link": LINK, **others}).task_id
         queue.finish(queue.claim("worker", queues=["mail"]), "https://a.test/?sig=for-you")
     with ApiInThread(command.url) as api:
         visitor = Visitor(api, "root", operates=True)
@@ -64,6 +98,7 @@ def test_8_21_a_links_token_is_masked_for_people_only(command, others):
         shown += [visitor.get(path).html for path in ("/tasks", f"/tasks/{task_id}")]
     assert [("token=***" in text, "Zq9xW7" in text) for text in shown] == [(True, False)] * 4
     assert "sig=for-you" in shown[-1]
-    found = command.run("list", "--argument", f"link={json.dumps(LINK)}", "--json")
-    assert [task["task_id"] for task in found.json_lines()] == [task_id]
+    for link in (LINK, LINK.replace("Zq9xW7", "***")):
+        found = command.run("list", "--argument", f"link={json.dumps(link)}", "--json")
+        assert [task["task_id"] for task in found.json_lines()] == [task_id]
     assert LINK in command.run("show", task_id, "--json").out

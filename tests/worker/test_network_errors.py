@@ -191,6 +191,18 @@ def test_11_36_a_module_is_installed_if_a_record_lists_it(shop, monkeypatch, tmp
 
 
 @only_sqlite
+def test_11_36_a_module_in_the_handlers_own_record_is_no_library(shop, monkeypatch, tmp_path):
+    (tmp_path / "shop-1.dist-info").mkdir()
+    (tmp_path / "shop-1.dist-info/RECORD").write_text("common.py,,\njobs.py,,\n")
+    module = types.ModuleType("common")
+    module.__file__ = str(tmp_path / "common.py")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    monkeypatch.setitem(globals(), "__file__", str(tmp_path / "jobs.py"))
+    exec(CLIENT.format(link="from error"), vars(module))
+    assert not is_unknown_after(shop, module.pay)
+
+
+@only_sqlite
 def test_11_36_a_tracing_library_does_not_make_a_connect_timeout_unknown(shop):
     tracer = {"__name__": "tracer", "httpx": pytest.importorskip("httpx2")}
     exec(compile("def send(): raise httpx.ConnectTimeout('')", "/site-packages/tracer.py", "exec"), tracer)

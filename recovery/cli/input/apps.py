@@ -298,7 +298,9 @@ def place_of_app(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:
     if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
         used_url = without_secrets(place.url)
         warn_once(f"The App sends its tasks to {without_secrets(own_url)}, but this command uses {used_url}.")
-    return place._replace(queues=tuple(app.routes))
+    # A queue whose last function has moved may still have options.
+    queues = tuple(name for name, route in app.routes.items() if getattr(route, "routes", True))
+    return place._replace(queues=queues)
 
 
 def place_of_app_in_subprocess(name: str, flags: AppPlace, *, is_url_named: bool) -> AppPlace:

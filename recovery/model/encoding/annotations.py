@@ -22,6 +22,9 @@ from recovery.model.encoding.comparison import field_names, first_difference, is
 
 PASS_THE_ID: Final = "Pass the id of the row instead, and load it in the function."
 PROBLEMS_MAX: Final = 10
+SENDERS_CHECK: Final = object()
+"""The validation context in which `Encrypted` refuses a text that is not encrypted, with the rule `PLAIN_TEXT`."""
+PLAIN_TEXT: Final = "plain_text"
 _UNPACK_REMEDY: Final = (
     ". Unpack needs a TypedDict whose keys are valid parameter names, and whose types are imported at module level."
 )
@@ -70,7 +73,7 @@ class Reader:
         self._has_aliases = has_aliases(annotation)
         self.is_encrypted = self._adapter is not None and has_encryption_mark(self._adapter.core_schema)
 
-    def read(self, value: Any) -> Any:
+    def read(self, value: Any, context: object = None) -> Any:
         """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
         if self._adapter is None:
             if (location := _mismatch_location(value, self.annotation)) is not None:
@@ -81,7 +84,8 @@ class Reader:
         if self._has_aliases:
             value = with_input_names(value, self.annotation)
         try:
-            return self._adapter.validate_json(canonical_json(value))  # Strict models parse dates only from JSON.
+            # Strict models parse dates only from JSON.
+            return self._adapter.validate_json(canonical_json(value), context=context)
         except pydantic.ValidationError as error:
             problems = error.errors()[:PROBLEMS_MAX]
         # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.

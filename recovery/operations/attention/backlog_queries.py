@@ -52,9 +52,9 @@ class Backlog(NamedTuple):
     first_deadline: float = math.inf
     """The lowest number and the earliest deadline among its blocked tasks."""
     tenants: Sequence[str | None] = ()
-    """The tenants that are paused or at their limit, if the backlog is theirs. Others' starts do not shorten it."""
-    is_paused: bool = False
-    """Whether most of it waits for an operator to unpause its tenants, so that no rate says when it ends."""
+    """The tenants that wait for their limit or a 429, if the backlog is theirs. Others' starts do not shorten it."""
+    paused_count: int = 0
+    """The claimable tasks that it leaves out, because an operator has paused their tenants."""
 
 
 class BacklogSql(Sql):
@@ -70,8 +70,11 @@ class BacklogSql(Sql):
 
     def function_counts(self, status: QueueStatus) -> Counter[str | None]:
         """Estimate how many tasks of a queue's backlog each function has."""
-        counts = self._function_counts(self._workload.open.is_sampled(status.queue), status.waiting)
-        if blocked := self.of_queue(status)[0].size - status.waiting:
+        backlog = self.of_queue(status)[0]
+        claimable = status.waiting - backlog.paused_count
+        is_claimable = self._workload.open.is_sampled(status.queue) & self._is_unpaused(status.queue)
+        counts = self._function_counts(is_claimable, claimable)
+        if blocked := backlog.size - claimable:
             is_sampled = is_in_share(self.tables.tasks.c.number, min(1.0, SAMPLES / blocked))
             is_counted = sa.case((is_sampled, self._has_busy_key(status.queue)), else_=sa.false())
             counts += self._function_counts(self._is_blocked(status.queue) & is_counted, blocked)
@@ -91,11 +94,11 @@ class BacklogSql(Sql):
         """
         if status.queue not in self._by_queue:
             paused = self._paused_tenants[status.queue] = list(status.limit.operators_pauses()) if status.limit else []
-            counts = self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, paused)
+            self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, paused)
             overall, *of_keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
                 tenants = TurnSql.held_back_tenants(self.unit, status.queue, STEP_SECONDS)
-                overall = overall._replace(tenants=tenants, is_paused=2 * sum(counts.values()) > overall.size)
+                overall = overall._replace(tenants=[tenant for tenant in tenants if tenant not in paused])
             self._by_queue[status.queue] = [overall, *of_keys]
         return self._by_queue[status.queue]
 
@@ -111,8 +114,16 @@ class BacklogSql(Sql):
             counts.update(dict(rows.all()))
         return counts
 
+    def _read_claimable(self, status: QueueStatus) -> Backlog:
+        oldest_at = status.oldest_at
+        if paused_count := sum(self._paused_claimable[status.queue].values()):
+            oldest = sa.select(sa.func.min(waiting_since(self.tables))).where(self._is_claimable(status.queue))
+            oldest_at = self.execute(oldest).scalar()
+        size = max(0, status.waiting - paused_count)
+        return Backlog(size, self.now if oldest_at is None else oldest_at, paused_count=status.waiting - size)
+
     def _read_backlogs(self, status: QueueStatus) -> list[Backlog]:
-        claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
+        claimable = self._read_claimable(status)
         if status.blocked <= status.event_waits:
             return [claimable]
         tasks = self.tables.tasks
@@ -140,8 +151,12 @@ class BacklogSql(Sql):
         rows: Any = self.execute(leaders).all()
         total = claimable
         if rows and rows[0].total_size:
-            total = Backlog(claimable.size + int(rows[0].total_size), min(claimable.oldest_at, rows[0].total_oldest_at))
-            total = total._replace(first_number=rows[0].total_first_number, first_deadline=rows[0].first_deadline)
+            total = claimable._replace(
+                size=claimable.size + int(rows[0].total_size),
+                oldest_at=min(claimable.oldest_at, rows[0].total_oldest_at),
+                first_number=rows[0].total_first_number,
+                first_deadline=rows[0].first_deadline,
+            )
         return [
             total,
             *(
@@ -161,9 +176,18 @@ class BacklogSql(Sql):
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that a task could start now if its key were free."""
         tasks = self.tables.tasks
-        is_blocked = waits_for_key(tasks, self.now) & (tasks.c.queue == queue)
+        return waits_for_key(tasks, self.now) & (tasks.c.queue == queue) & self._is_unpaused(queue)
+
+    def _is_claimable(self, queue: str) -> sa.ColumnElement[bool]:
+        tasks = self.tables.tasks
+        is_due = in_state(tasks, states.PENDING) & (tasks.c.available_at <= self.now)
+        return is_due & (tasks.c.queue == queue) & self._is_unpaused(queue)
+
+    def _is_unpaused(self, queue: str) -> sa.ColumnElement[bool]:
+        """Build the SQL condition that no operator has paused a task's tenant. Only such tasks form a backlog."""
+        tenant = self.tables.tasks.c.tenant
         paused = self._paused_tenants.get(queue)
-        return is_blocked & (tasks.c.tenant.is_(None) | tasks.c.tenant.not_in(paused)) if paused else is_blocked
+        return tenant.is_(None) | tenant.not_in(paused) if paused else sa.true()
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that a blocked task waits behind real work, and not behind a sleep or a question.
@@ -191,9 +215,8 @@ class BacklogSql(Sql):
         tasks = self.tables.tasks
         if key is not None:
             return [self._is_blocked(queue) & (tasks.c.key == key)]
-        is_claimable = in_state(tasks, states.PENDING) & (tasks.c.queue == queue) & (tasks.c.available_at <= self.now)
         # The conditions are separate so that each can use an index.
-        return [self._is_blocked(queue) & self._has_busy_key(queue), is_claimable]
+        return [self._is_blocked(queue) & self._has_busy_key(queue), self._is_claimable(queue)]
 
     def history(self, queue: str, backlog: Backlog) -> BacklogHistory:
         """Build a time series of how many tasks entered and left a backlog, partly estimated from a sample."""
@@ -201,14 +224,16 @@ class BacklogSql(Sql):
         history = BacklogHistory(self.now - backlog.oldest_at)
         since = waiting_since(self.tables)
         last_number = self._workload.last_number
-        is_blocked = self._waiting(queue, backlog.key)[0]
-        self._add(history, complete_sample(tasks, is_blocked), since, sa.cast(sa.null(), sa.Double), sa.true())
+        # The claimable tasks have already been counted by age, but together with those of paused tenants.
+        for is_waiting in self._waiting(queue, backlog.key)[: 2 if backlog.paused_count else 1]:
+            self._add(history, complete_sample(tasks, is_waiting), since, sa.cast(sa.null(), sa.Double), sa.true())
         first_waiting = backlog.first_number or last_number
         for group in self._workload.open.claimable(queue) if backlog.key is None else ():
-            history.add(group.open, group.age, None)
+            if not backlog.paused_count:
+                history.add(group.open, group.age, None)
             first_waiting = min(first_waiting, group.first_number)
         first_waiting = min(first_waiting, last_number)
-        is_member = (unindexed_text(tasks.c.queue) == queue) & is_work(tasks)
+        is_member = (unindexed_text(tasks.c.queue) == queue) & is_work(tasks) & self._is_unpaused(queue)
         if backlog.key is not None:
             is_member &= unindexed_text(tasks.c.key) == backlog.key
         if backlog.tenants:

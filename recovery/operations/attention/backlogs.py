@@ -55,7 +55,7 @@ class Backlogs:
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
             backlogs = [*keys, queue_backlog]
         for backlog in backlogs:
-            if backlog.size and not backlog.is_paused and (problem := self._problem(status, backlog)):
+            if backlog.size and (problem := self._problem(status, backlog)):
                 kind, count, sentence, factor = problem
                 causes, command = self._causes(status, backlog, largest_key, workers, factor)
                 yield Concern(kind, count, wording.with_causes(sentence, causes), command, status.queue)
@@ -70,7 +70,7 @@ class Backlogs:
         function = next((name for name, count in counts.items() if 2 * count > counts.total()), None)
         waited = self.now - backlog.oldest_at
         seconds = None
-        if is_served and waited >= STEP_SECONDS and not backlog.is_paused:
+        if is_served and waited >= STEP_SECONDS:
             # Other functions may be quicker, or pass the backlog with a higher priority, so go by this one's own rate.
             rate = self._current_rate(status.queue, function, backlog)
             seconds = (backlog.size if function is None else counts[function]) / rate if rate else None

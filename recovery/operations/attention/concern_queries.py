@@ -106,7 +106,7 @@ class ConcernSql(Sql):
         rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or Affected(0, ())
         groups = FailureGroups(self.unit).largest(states.RETRYING, is_retrying, self._count(is_retrying))
         trial_seconds = self._next_trial_at(is_member, is_held) - self.now
-        paused_tenant = sa.case((of_last_attempt(self.tables, "reason").contains(FOR_TENANT), tasks.c.tenant))
+        paused_tenant = sa.case((of_last_attempt(self.tables, "reason").contains(f"'{FOR_TENANT}"), tasks.c.tenant))
         tenants = set(self.execute(sa.select(paused_tenant).where(is_member, is_held).distinct()).scalars())
         names = [] if None in tenants else sorted(tenants)
         return Held(rows._replace(groups=groups), self._blocked_behind(was_given_back), trial_seconds, names)

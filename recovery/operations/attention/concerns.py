@@ -142,7 +142,8 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], bac
             backlog, *keys = backlogs.facts.of_queue(status)
             main_key = keys[0].key if keys and 2 * keys[0].size > backlog.size else None
             command = why.command or backlogs.worker_command(status.queue)
-            yield wording.blocked(status.queue, backlog.size, main_key, why._replace(command=command))
+            count = backlog.size + backlog.paused_count
+            yield wording.blocked(status.queue, count, main_key, why._replace(command=command))
 
 
 def _paused_tenants(backlogs: Backlogs, status: QueueStatus) -> Iterator[Concern]:

@@ -103,6 +103,7 @@ def blocked(queue: str, count: int, main_key: str | None, why: Obstacle) -> Conc
     sentence = f"{count} waiting in {queue!r}{about_key}, but {why.reason}"
     if why.kind == kinds.NO_WORKER and _app_lacks(queue):
         sentence += f", and the App does not have it. If a function has moved, add {queue!r} to its other_queues"
+        sentence += ". If another program serves it, start that"
     return Concern(why.kind, count, sentence, why.command or "", queue, can_unpause=why.can_unpause)
 
 

@@ -103,7 +103,10 @@ def queue_names() -> sa.ColumnElement[str]:
 
 
 def each_priority() -> Any:
-    """Build a column with a row for each priority, highest first. The indexes are sorted by time only within one."""
+    """Build a column with a row for each priority, highest first. The indexes are sorted by time only within one.
+
+    Both databases read it in this order, and stop as soon as they find a priority that matches.
+    """
     rows = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
     return rows.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
 

@@ -256,7 +256,7 @@ def test_4_20_a_time_in_a_repeated_or_skipped_hour_arrives(queue, at):
         (list[int] | None, [1, "c4n4ry"], "the str at data[1] does not match"),
         (dict[str, list[date]], {"c4n4ry": [DAY, None]}, "the NoneType at data[...][1] does not match"),
         (Annotated[int, pydantic.Field(gt=0)], 0, "(greater_than)"),
-        (pydantic.SecretStr, pydantic.SecretStr("c4n4ry"), "this SecretStr would change"),
+        (pydantic.SecretStr, pydantic.SecretStr("c4n4ry"), "this SecretStr would be lost"),
         (bytes, b"\x89c4n4ry", "Base64Bytes"),
         (tuple[date, bytes], (DAY, b"\x89c4n4ry"), "Base64Bytes"),
         (dict, {7: "c4n4ry"}, "keys of type str only. Annotate"),

@@ -267,7 +267,23 @@ def test_17_12_a_paused_backlog_is_neither_forecast_nor_falling_behind(queue, cl
     claim_all(queue)
     queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
     overview = queue.overview()
-    assert ([concern.kind for concern in overview.attention], overview.backlogs[0].seconds) == (["tenant_paused"], None)
+    assert ([concern.kind for concern in overview.attention], overview.backlogs) == (["tenant_paused"], ())
+
+
+@pytest.mark.parametrize("flood", [0, 2_000])
+def test_17_12_a_paused_flood_does_not_change_what_is_said_of_the_others(queue, clock, flood):
+    queue.pause("default", tenant="z")
+    send(queue, "z" * flood)
+    for _ in range(30):
+        send(queue, "abcdefghij", expires_in=3_600)
+        for _ in range(2):
+            queue.finish(queue.claim("w"), None)
+            clock.advance(10)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 1, 1)])
+    overview = queue.overview()
+    (concern,) = [concern for concern in overview.attention if concern.kind != "tenant_paused"]
+    assert (concern.kind, concern.count) == ("falling_behind", 240)
+    assert [(each.count, each.seconds) for each in overview.backlogs] == [(240, pytest.approx(2_400, rel=0.25))]
 
 
 def test_17_12_tasks_behind_keys_count_for_their_tenant(queue, clock):
