@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from recovery import handlers
 from recovery.errors import Misconfigured
-from recovery.model.encoding.annotations import PLAIN_TEXT, SENDERS_CHECK, EncryptionMark
+from recovery.model.encoding.annotations import PLAIN_TEXT, EncryptionMark, refuses_plain_text
 
 try:
     from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-    from pydantic import GetCoreSchemaHandler, SecretBytes, SecretStr, ValidationInfo
+    from pydantic import GetCoreSchemaHandler, SecretBytes, SecretStr
     from pydantic_core import CoreSchema, PydanticCustomError, PydanticSerializationUnexpectedValue, core_schema
 except ImportError as error:
     raise ImportError(
@@ -60,7 +60,7 @@ class Encrypted(EncryptionMark):
                 "it as Secret, Secret | None or list[Secret]."
             )
         serializer = core_schema.plain_serializer_function_ser_schema(self._encrypt, when_used="json")
-        return core_schema.with_info_before_validator_function(
+        return core_schema.no_info_before_validator_function(
             self._read, handler(source), serialization=serializer, metadata={"recovery": self}
         )
 
@@ -70,9 +70,9 @@ class Encrypted(EncryptionMark):
         data = AESSIV(self._keys[0].get_secret_value()).encrypt(VERSION + value.get_secret_value().encode(), None)
         return {FIELD: base64.b64encode(data).decode()}
 
-    def _read(self, value: Any, info: ValidationInfo) -> Any:
+    def _read(self, value: Any) -> Any:
         """Decrypt a stored secret. Leave anything else, such as plain text, to the validator of `SecretStr`."""
-        if isinstance(value, str) and info.context is SENDERS_CHECK:
+        if isinstance(value, str) and refuses_plain_text.get():
             raise PydanticCustomError(PLAIN_TEXT, "it would be stored as plain text")
         if isinstance(value, dict) and FIELD in value:
             value = self._decrypt(value[FIELD])

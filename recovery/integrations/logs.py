@@ -62,14 +62,27 @@ class JsonFormatter(logging.Formatter):
                 line.setdefault(name, value)
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
+        text = json.dumps(line, default=str, skipkeys=True)
         # A library may log a secret, as httpx does with each request's URL. Our own records have none.
-        if not record.name.startswith(logger.name) and (secrets := _running_secrets()):
-            line |= {name: masked_error(line[name], secrets) for name in line.keys() & {"message", "traceback"}}
-        return json.dumps(line, default=str, skipkeys=True)
+        if record.name.partition(".")[0] != logger.name and (secrets := _running_secrets()):
+            return json.dumps(_without(secrets, json.loads(text)))
+        return text
+
+
+def _without(secrets: set[str], value: Any) -> Any:
+    """Return a copy of a JSON value in whose strings the secrets are masked."""
+    if isinstance(value, dict):
+        return {name: _without(secrets, item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_without(secrets, item) for item in value]
+    quoted = [secret for secret in secrets if secret in value] if isinstance(value, str) else []
+    return masked_error(value, quoted) if quoted else value
 
 
 def _running_secrets() -> set[str]:
-    return set[str]().union(*(attempt.secrets for attempt in possible_attempts()))
+    # The tasks of a batch's call share one set.
+    distinct = {id(attempt.declared_secrets): attempt.declared_secrets for attempt in possible_attempts()}
+    return set[str]().union(*distinct.values())
 
 
 def log_as_json() -> None:

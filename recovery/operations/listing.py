@@ -26,6 +26,7 @@ from recovery.storage.settings import Settings
 
 MATCHES_MAX: Final = 10
 ID_CHARACTERS_MIN: Final = 8
+TENANTS_PAUSED: Final = "their tenants are paused"
 
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:
@@ -65,11 +66,8 @@ def _limits(unit: Unit) -> dict[str, QueueLimit]:
         is_limited_by_tenant = limit.per_tenant and limit.reason is None
         if is_limited_by_tenant and (tenants := set(TurnSql.held_back_tenants(unit, queue, STEP_SECONDS))):
             paused = tenants.intersection(pause.tenant for pause in limit.paused_tenants)
-            reasons = (
-                "paused" if paused else "",
-                f"limited to {limit.per_tenant} at a time" if tenants - paused else "",
-            )
-            limits[queue] = replace(limit, reason=f"their tenants are {' or '.join(filter(None, reasons))}")
+            limited = f"their tenants are {'paused or ' if paused else ''}limited to {limit.per_tenant} at a time"
+            limits[queue] = replace(limit, reason=limited if tenants - paused else TENANTS_PAUSED)
     return limits
 
 

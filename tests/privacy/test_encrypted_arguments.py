@@ -35,6 +35,9 @@ class Mail(BaseModel):
 class Revealing(BaseModel):
     link: Secret
 
+    def __init__(self, **fields):  # As SQLModel has.
+        super().__init__(**fields)
+
     @field_serializer("link")
     def reveal(self, link):
         return link.get_secret_value()
@@ -103,6 +106,7 @@ def test_4_48_the_stored_form():
         (Revealing, Revealing(link=TEXT)),
         (list[Revealing] | None, [Revealing(link=TEXT)]),
         (Secret, SecretStr(None)),
+        (str | Secret, TEXT),
         (Mail, {"subject": "Reset", "link": TEXT}),
         (Mail, Mail.model_construct(subject="Reset", link=TEXT)),
         (Annotated[Secret, Field(max_length=3)], SECRET),

@@ -20,9 +20,10 @@ app = recovery.App()
 url = {URL!r}
 
 @app.task
-def notify():
+def notify(token_type):
     recovery.mask(url)
-    logging.getLogger("httpx").info("POST %s", url, exc_info=ConnectionError(url))
+    logging.getLogger("shop").info("Using %s", token_type)
+    logging.getLogger("httpx").info("POST %s", url, exc_info=ConnectionError(url), extra=dict(of=[OSError(url)]))
 """
 
 
@@ -76,9 +77,10 @@ def test_8_21_a_secret_is_declared_for_each_task_of_a_batch(open_queue):
 def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
     (command.folder / "shop.py").write_text(LOGS_ITS_REQUEST)
     with Queue.open(command.url, principal="shop") as queue:
-        queue.send("default", {"recovery:function": "notify"})
+        queue.send("default", {"recovery:function": "notify", "token_type": "Bearer"})
     ran = command.run("work", "--app", "shop:app", "--drain", "--log-format", "json")
     assert ('"POST ***"' in ran.err, "ConnectionError: ***" in ran.err, PATH in ran.err) == (True, True, False)
+    assert "Using Bearer" in ran.err
 
 
 def test_8_21_outside_a_task_it_only_checks_the_type():

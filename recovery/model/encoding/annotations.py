@@ -9,6 +9,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from datetime import date, datetime
 from functools import lru_cache, reduce
 from operator import or_
@@ -22,8 +23,8 @@ from recovery.model.encoding.comparison import field_names, first_difference, is
 
 PASS_THE_ID: Final = "Pass the id of the row instead, and load it in the function."
 PROBLEMS_MAX: Final = 10
-SENDERS_CHECK: Final = object()
-"""The validation context in which `Encrypted` refuses a text that is not encrypted, with the rule `PLAIN_TEXT`."""
+refuses_plain_text: Final = ContextVar("recovery.refuses_plain_text", default=False)
+"""While this is true, `Encrypted` refuses a text that is not encrypted, with the rule `PLAIN_TEXT`."""
 PLAIN_TEXT: Final = "plain_text"
 _UNPACK_REMEDY: Final = (
     ". Unpack needs a TypedDict whose keys are valid parameter names, and whose types are imported at module level."
@@ -73,7 +74,7 @@ class Reader:
         self._has_aliases = has_aliases(annotation)
         self.is_encrypted = self._adapter is not None and has_encryption_mark(self._adapter.core_schema)
 
-    def read(self, value: Any, context: object = None) -> Any:
+    def read(self, value: Any) -> Any:
         """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
         if self._adapter is None:
             if (location := _mismatch_location(value, self.annotation)) is not None:
@@ -84,8 +85,7 @@ class Reader:
         if self._has_aliases:
             value = with_input_names(value, self.annotation)
         try:
-            # Strict models parse dates only from JSON.
-            return self._adapter.validate_json(canonical_json(value), context=context)
+            return self._adapter.validate_json(canonical_json(value))  # Strict models parse dates only from JSON.
         except pydantic.ValidationError as error:
             problems = error.errors()[:PROBLEMS_MAX]
         # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.
@@ -94,6 +94,15 @@ class Reader:
         mismatch = MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
         mismatch.is_unknown_part = all(_is_unknown_part(problem["type"], problem["input"]) for problem in problems)
         raise mismatch
+
+    def check_encrypted(self, value: Any) -> None:
+        """Raise MismatchError if a JSON value has plain text in a place that is annotated with `Encrypted`."""
+        # pydantic's own context would not reach the fields of a model that has an `__init__`.
+        token = refuses_plain_text.set(True)
+        try:
+            self.read(value)
+        finally:
+            refuses_plain_text.reset(token)
 
     def dump(self, value: Any) -> Any:
         """Serialize a value with pydantic, which also supports types such as bytes.

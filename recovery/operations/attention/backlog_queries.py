@@ -72,7 +72,10 @@ class BacklogSql(Sql):
         """Estimate how many tasks of a queue's backlog each function has."""
         backlog = self.of_queue(status)[0]
         claimable = status.waiting - backlog.paused_count
-        is_claimable = self._workload.open.is_sampled(status.queue) & self._is_unpaused(status.queue)
+        is_claimable = self._workload.open.is_sampled(status.queue)
+        if backlog.paused_count:  # That sample may have hardly any of the other tenants' tasks.
+            share = min(1.0, SAMPLES / max(1, claimable))
+            is_claimable = self._is_claimable(status.queue) & is_in_share(self.tables.tasks.c.number, share)
         counts = self._function_counts(is_claimable, claimable)
         if blocked := backlog.size - claimable:
             is_sampled = is_in_share(self.tables.tasks.c.number, min(1.0, SAMPLES / blocked))
@@ -342,7 +345,7 @@ class BacklogSql(Sql):
             # Keys share the slots. A blocked task waits for all earlier tasks, but each key runs at most once per
             # round.
             overall = sa.func.row_number().over(order_by=order)
-            after_turns = (place + 1) * max(1, status.waiting + status.running)
+            after_turns = (place + 1) * max(1, status.waiting - backlog.paused_count + status.running)
             place = sa.case((rows.line.is_(None), place), (overall < after_turns, overall), else_=after_turns)
         excess = sa.select((place - 1 - rate * (rows.deadline - self.now)).label("excess")).subquery().c.excess
         # An expired task frees its place, so not every task that is too far back will expire.
@@ -355,7 +358,7 @@ class BacklogSql(Sql):
         If not, this key's backlog is not caused by a lack of workers.
         """
         tasks = self.tables.tasks
-        is_waiting = in_state(tasks, states.PENDING) & (tasks.c.queue == queue)
+        is_waiting = in_state(tasks, states.PENDING) & (tasks.c.queue == queue) & self._is_unpaused(queue)
         is_late = tasks.c.available_at < self.now - STEP_SECONDS
         exists = sa.exists().where(is_waiting, is_late, tasks.c.key.is_distinct_from(backlog.key))
         return bool(self.execute(sa.select(exists)).scalar())

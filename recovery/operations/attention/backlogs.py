@@ -19,6 +19,7 @@ from recovery.model.workload import slots_of
 from recovery.operations.attention import wording
 from recovery.operations.attention.backlog_queries import RECENT_SECONDS, Backlog, BacklogSql, Forecast
 from recovery.operations.growth import STEP_SECONDS
+from recovery.operations.listing import TENANTS_PAUSED
 from recovery.operations.workload_statistics import MINUTE, WorkloadSql
 
 BEHIND_SECONDS: Final = 120
@@ -132,10 +133,12 @@ class Backlogs:
         about_key = [] if key is None else [wording.key_cause(key, is_whole_backlog=key is backlog)]
         further = about_key if key is not None and key.size >= BEHIND_TASKS_MIN else []
         slots = slots_of(status.queue, workers)
-        if status.limit is not None and status.limit.reason is not None:
+        overall = self.facts.of_queue(status)[0]
+        unrelated = None if overall.tenants else TENANTS_PAUSED  # An operator's pause holds up no backlog.
+        if status.limit is not None and status.limit.reason is not None and status.limit.reason != unrelated:
             full_slots = slots if slots is not None and slots.busy >= slots.count else None
             return [wording.limit_cause(status.limit.reason, full_slots), *further], suggested("limit", status.queue)
-        has_free_slot = not status.waiting or (slots is not None and slots.busy < slots.count)
+        has_free_slot = status.waiting == overall.paused_count or (slots is not None and slots.busy < slots.count)
         # One key's backlog is not a lack of slots if the other tasks start promptly, even if all slots are busy now.
         if key is not None and (
             has_free_slot or (key is backlog and not self.facts.have_others_waited(status.queue, key))

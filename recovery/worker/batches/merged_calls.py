@@ -50,7 +50,7 @@ class MergedCall(Attempt):
         self.has_waited = any(member.has_waited for member in members)
         self.reports = first.reports
         for member in members:
-            member.secrets = self.secrets  # Any task's error may quote another's secret.
+            member.share_secrets(self)
         self.doubted: set[Attempt] = set()
         """The attempts that could not be finished, and whose claims have probably been lost."""
         self.results: list[Ending] = []

@@ -380,8 +380,9 @@ def test_only_approved_commits_are_published(project):
 
 def test_each_upload_is_scanned_and_deleted(project):
     uploads = """
+    import uuid
     uploads = sa.Table(
-        "uploads", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), sa.Column("data", sa.LargeBinary)
+        "uploads", sa.MetaData(), sa.Column("id", sa.String, primary_key=True), sa.Column("data", sa.LargeBinary)
     )
     app = recovery.App(session=Session, principal="shop")
     count_pages = len
