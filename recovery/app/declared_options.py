@@ -120,7 +120,7 @@ class _Template:
 
     def __call__(self, arguments: Mapping[str, Any]) -> str | None:
         values = {name: _plain(arguments[name]) for name in self.names}
-        return None if self.first_none(arguments) else self._text.format_map(values)
+        return None if any(value is None for value in values.values()) else self._text.format_map(values)
 
 
 class _Function:

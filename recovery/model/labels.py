@@ -167,6 +167,6 @@ def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> di
 
 
 def paused_tenants_in(status: QueueStatus) -> str:
-    """Name the paused tenants of a queue, or return an empty text."""
+    """Return a phrase that names the paused tenants of a queue. It is empty if there are none."""
     pauses = status.limit.paused_tenants if status.limit else ()
     return named_tenants([pause.tenant for pause in pauses]) if pauses else ""

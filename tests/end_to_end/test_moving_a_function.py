@@ -43,9 +43,9 @@ def save(command, place):
 def test_8_14_status_explains_the_tasks_that_a_move_has_left_behind(command, open_queue, clock):
     clock.advance(time.time() - 3600 - clock.now)
     open_queue(principal="shop").send("default", {"recovery:function": "deliver", "number": 1})
-    said = " ".join(command.run("status", "--app", save(command, AFTER)).out.split())
-    assert "add 'default' to its other_queues" in said
-    assert "recovery work" not in said
+    status_text = " ".join(command.run("status", "--app", save(command, AFTER)).out.split())
+    assert "add 'default' to its other_queues" in status_text
+    assert "recovery work" not in status_text
     assert "recovery work --queue default" in command.run("status", "--app", save(command, MOVED)).out
 
 
@@ -58,7 +58,7 @@ def test_each_task_and_each_tick_runs_once(command):
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             queue.send_all(sender.message(next(numbers)) for sender in senders)
-            time.sleep(0.1)
+            time.sleep(0.1)  # A steady stream, which the workers can keep up with.
 
     def start_flow(event):
         task_id = queue.send("flows", {"recovery:function": "flow", "event": event}).task_id

@@ -101,6 +101,6 @@ def test_8_21_a_links_token_is_masked_for_people_only(command, others):
     assert [("token=***" in text, "Zq9xW7" in text) for text in shown] == [(True, False)] * 4
     assert "sig=for-you" in shown[-1]
     for link in (LINK, LINK.replace("Zq9xW7", "***")):
-        found = command.run("list", "--argument", f"link={json.dumps(link)}", "--json")
-        assert [task["task_id"] for task in found.json_lines()] == [task_id]
+        listing = command.run("list", "--argument", f"link={json.dumps(link)}", "--json")
+        assert [task["task_id"] for task in listing.json_lines()] == [task_id]
     assert LINK in command.run("show", task_id, "--json").out
