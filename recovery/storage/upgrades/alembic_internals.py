@@ -20,7 +20,10 @@ UNSUPPORTED: Final = "recovery may not support this release of Alembic. Upgrade 
 
 
 def running_migration() -> MigrationContext | None:
-    """Return the context of the application's Alembic while it runs revisions, and otherwise None."""
+    """Return the context of the application's Alembic while it runs revisions, and otherwise None.
+
+    Alembic also keeps the context after a revision has failed, so compare its `bind` with the connection in question.
+    """
     try:
         migration: MigrationContext = sys.modules["alembic.op"].get_context()
     except (KeyError, NameError, AttributeError):

@@ -313,6 +313,9 @@ def test_9_13_a_pending_revision_that_sends_gets_advice_that_works(empty_url, tm
     with pytest.raises(SchemaMismatch, match=r"First run `recovery migrate .*`, and then run Alembic again") as raised:
         application.upgrade()
     assert sa.make_url(empty_url).database in str(raised.value)
+    # Alembic keeps the context of a revision that has failed, although nothing runs any more.
+    with pytest.raises(SchemaMismatch, match="Upgrade with your application's Alembic if it manages them"):
+        Queue.open(empty_url)
     migrate(empty_url)
     application.upgrade()
     with Queue.open(empty_url) as queue:
