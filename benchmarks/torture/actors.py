@@ -55,6 +55,7 @@ PERSON = "boss"
 REQUESTS = "commands"
 """The queue whose tasks may take steps."""
 LIMITS = Limits("limited", per_second=10, running=2, per_tenant=1)
+TENANTS = ("a", "b", "c")
 QUEUES = ("default", "shared", LIMITS.queue)
 COMMAND_QUEUES = ("shared", LIMITS.queue, REQUESTS)
 """Those of `recovery work`. It competes with the hand-written workers for two of them."""
@@ -154,7 +155,7 @@ def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
         priority=3 if takes_steps else chance.randrange(3),
         key=key,
         if_open=if_open,
-        tenant=chance.choice((None, "a", "b", "c")),
+        tenant=chance.choice((None, *TENANTS)),
         delay=0.2 if if_open == "debounce" else None,
     )
 

@@ -16,13 +16,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from recovery import App, Claim, Message
+from recovery import App, Claim, Later, Message
 from recovery.cli.app import load_command, main
 from recovery.handlers import Permanent
 from recovery.testing import History
 from recovery.testing.recording import record_result, record_step
 
-from .actors import COMMAND_QUEUES, LEASE_SECONDS, PERSON, REQUESTS, Plan, result
+from .actors import COMMAND_QUEUES, LEASE_SECONDS, LIMITS, PERSON, REQUESTS, Plan, result
 from .batches import new_app
 from .chunks import add_function
 
@@ -128,6 +128,8 @@ def _begin(claim: Claim) -> Any:
     record_result(history, claim, answer)
     if random.random() < 0.03:
         raise random.choice((Permanent("never"), RuntimeError("not today")))
+    if claim.queue == LIMITS.queue and random.random() < 0.2:
+        raise Later(0.5, whole_tenant=True)
     return answer
 
 

@@ -25,7 +25,7 @@ from recovery import Misconfigured, RecoveryError
 
 from ..harness.databases import Tables
 
-PER_SECOND = {"kill": 1.0, "stop": 1.0, "status": 0.1, "terminate": 0.2, "crash": 0.05, "full": 0.2}
+PER_SECOND = {"kill": 1.0, "stop": 1.0, "status": 0.1, "tenant": 0.3, "terminate": 0.2, "crash": 0.05, "full": 0.2}
 FULL_SECONDS = 1.0
 STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
 CLONE_NEWNS = 0x20000

@@ -25,6 +25,7 @@ FAULTS = {
     "terminate": ("terminations", "terminations of sessions"),
     "crash": ("crashes", "server crashes"),
     "full": ("full_disks", "full disks"),
+    "tenant": ("tenant_pauses", "pauses of a tenant"),
     "jump": ("clock_jumps", "wrong clocks"),
 }
 """For each kind of fault: its field in JSON, and its label."""

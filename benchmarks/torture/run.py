@@ -25,7 +25,7 @@ from recovery.testing.tables import read_queue
 
 from ..harness.databases import Database, Tables
 from ..harness.measure import say
-from . import actors, batches, chunks, commands, deletions, limits
+from . import actors, batches, chunks, commands, deletions, limits, pauses
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
 from .proxy import losing_answers
 
@@ -72,6 +72,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         deletions.prepare(tables, actors.SENDER)
         possible = {
             "status": partial(_print_status, tables),
+            "tenant": partial(pauses.pause_a_tenant, tables, log),
             "terminate": None if database.is_sqlite else partial(terminate_sessions, tables),
             "crash": database.crash,
             "full": partial(fill, small_disk) if small_disk else None,
@@ -89,7 +90,9 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         actors.until_answered(_set_limits, tables)  # Nobody claims now, and the rest need not wait for the rate.
         say(f"keep has deleted {deletions.restore_deleted(tables):,} tasks")
         problems = [*deletions.judge_ticks(tables), *batches.judge(tables), *chunks.judge(tables)]
-        problems += [*limits.violations(read_queue(place), actors.LIMITS), *drain(tables, folder)]
+        rows = read_queue(place)
+        problems += [*limits.violations(rows, actors.LIMITS), *pauses.violations(rows, log.read())]
+        problems += drain(tables, folder)
         problems += _failed_processes(folder)
         operations = read_histories(in_folder(folder))
         verdict = check(operations, place, place, own_effects=f"{tables.prefix}applied", drained=True)

@@ -24,7 +24,7 @@ def report_of(*options):
     ran = torture(*options)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     report = json.loads(ran.stdout)
-    assert min(report["kills"], report["done_by_recovery_work"]) > 0
+    assert min(report["kills"], report["tenant_pauses"], report["done_by_recovery_work"]) > 0
     return report
 
 
@@ -69,6 +69,23 @@ def test_a_task_that_was_deleted_without_keep_is_reported_as_lost():
     ran = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
     assert ran.returncode == 1, ran.stderr
     assert json.loads(ran.stdout)["lost"] > 0
+
+
+IGNORES_PAUSES = """
+from recovery import Queue
+from recovery.cli.app import main
+
+Queue.pause = lambda *_, **__: None
+main()
+"""
+
+
+@pytest.mark.torture
+def test_a_start_during_a_tenants_pause_is_reported():
+    command = [sys.executable, "-c", IGNORES_PAUSES, "torture", "--minutes=0.5", "--seed=1", "--json"]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
+    assert ran.returncode == 1, ran.stderr
+    assert "started during its pause" in json.loads(ran.stdout)["findings"][0]
 
 
 @pytest.mark.torture
