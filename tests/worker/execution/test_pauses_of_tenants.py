@@ -75,7 +75,7 @@ def test_4_17_each_failed_tenant_stays_paused_until_its_own_success(start):
 
 def test_4_17_other_tenants_retries_go_on(start):
     texts = start("a", max_attempts=9)
-    texts.send("a" * 10)
+    texts.send("a" * 10 + "c")
     texts.live()
     texts.errors["b"] = PermissionError("401")
     texts.send("b")
@@ -103,14 +103,21 @@ def test_4_17_an_outage_is_recognized_although_each_tenants_tasks_come_together(
     texts = start(tenants)
     texts.send("".join(tenant * 3 for tenant in tenants))
     texts.live()
-    assert texts.count("failed") == 15
+    assert texts.count("failed") == 8
     (concern,) = [concern for concern in shop.overview().attention if concern.kind == "function_paused"]
-    assert "45 held by a pause, next trial" in concern.sentence
+    assert "52 held by a pause, next trial" in concern.sentence
     texts.live(200)
-    assert texts.count("failed") == 18
+    assert texts.count("failed") == 11
     texts.errors.clear()
     texts.live(70)
-    assert texts.count("done") == 42
+    assert texts.count("done") == 49
+
+
+def test_4_17_until_a_success_each_further_tenant_costs_one_task(start):
+    texts = start("abcdefg")
+    texts.send("".join(tenant * 20 for tenant in "abcdefg"))
+    texts.live()
+    assert [texts.count("failed", tenant) for tenant in "abcdefg"] == [5, 1, 1, 1, 1, 0, 0]
 
 
 def test_4_17_an_outage_uses_up_no_tenants_retries(start):
