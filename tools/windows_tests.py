@@ -2,6 +2,8 @@
 
     python -m tools.windows_tests [--quick] [PYTEST ARGUMENTS]
 
+With `--quick`, it imports every module of the full run, but runs only a few tests.
+
 Elsewhere than on Windows, the variable WINDOWS names a program with two verbs: `install REQUIREMENT...` installs wheels
 for Windows, and `python ARGUMENT...` runs Python for Windows. This script then starts a PostgreSQL server for it.
 """
@@ -72,8 +74,10 @@ def main(arguments: list[str]) -> int:
             from tests.plugins.pg_server import start_server
 
             environment[URL_VARIABLE] = stack.enter_context(closing(start_server())).admin_url
-        pytest = [*python, "-m", "pytest", "-n", "3", *arguments]
-        return run_through_pipe(pytest, environment)
+        pytest = [*python, "-m", "pytest"]
+        if is_quick and (code := run_through_pipe([*pytest, "--collect-only", "-qq", *ALL], environment)):
+            return code
+        return run_through_pipe([*pytest, "-n", "3", *arguments], environment)
 
 
 def run_through_pipe(command: list[str], environment: dict[str, str]) -> int:
