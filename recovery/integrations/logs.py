@@ -72,10 +72,12 @@ class JsonFormatter(logging.Formatter):
 def _without(secrets: set[str], value: Any) -> Any:
     """Return a copy of a JSON value in whose strings the secrets are masked."""
     if isinstance(value, dict):
-        return {name: _without(secrets, item) for name, item in value.items()}
+        return {_without(secrets, name): _without(secrets, item) for name, item in value.items()}
     if isinstance(value, list):
         return [_without(secrets, item) for item in value]
-    quoted = [secret for secret in secrets if secret in value] if isinstance(value, str) else []
+    if not isinstance(value, str):
+        return value
+    quoted = [secret for secret in secrets if secret in value or repr(secret)[1:-1] in value]
     return masked_error(value, quoted) if quoted else value
 
 

@@ -16,7 +16,7 @@ from uuid import UUID
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.labels import printed_argument, printed_call
 from recovery.model.messages import FUNCTION_KEY
-from recovery.model.secrets import DECIMAL, MASK, is_secret, masked
+from recovery.model.secrets import DECIMAL, is_secret, masked
 
 NAMED_VALUE: Final = re.compile(r"""(?P<quote>["'])?(?P<name>[\w-]+)(?(quote)["']\s*[=:]|\s*=)(?P<value>.+)""")
 PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*).*)")
@@ -50,8 +50,7 @@ class Term(NamedTuple):
     def matches(self, stored: Any) -> bool:
         """Return whether a stored value is the wanted one."""
         stored = masked(stored)
-        as_listed = masked(stored, in_links=True) if MASK in self.text else stored
-        if self.text in (json.dumps(as_listed), printed_argument(as_listed)):
+        if self.text in (json.dumps(stored), printed_argument(stored)):
             return True
         return any(_is_equal(value, stored) for value in self.values)
 
@@ -61,7 +60,7 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
     Nested values are searched too. Secrets never match.
     """
-    if PRINTED_CALL.fullmatch(wanted) and (call := printed_call(payload)):
+    if PRINTED_CALL.fullmatch(wanted) and (call := printed_call(payload, masks_links=False)):
         start = wanted.removesuffix("…")  # A terminal may have cut the line.
         if call.startswith(start) or call.partition("(")[2].startswith(start):
             return True
@@ -77,8 +76,8 @@ def search_substrings(wanted: str) -> set[str]:
     """
     parts = {printed["word"]} if (printed := PRINTED_CALL.fullmatch(wanted)) else set()
     for *_, term in _readings(wanted):
-        # In a list, a long value is shortened, and has single spaces. A link may be masked.
-        if term.text.endswith("…") or MASK in term.text or (term.text.startswith(('"', "[", "{")) and " " in term.text):
+        # In a list, a long value is shortened, and has single spaces.
+        if term.text.endswith("…") or (term.text.startswith(('"', "[", "{")) and " " in term.text):
             parts.add(max(re.findall(r"\w+", term.text), key=len, default=""))
         parts.update(part for value in term.values for part in _substrings(value))
     return {part for part in parts if not any(other in part for other in parts - {part})}

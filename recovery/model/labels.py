@@ -82,9 +82,9 @@ def call_of(task: Task) -> str | None:
     return None if task.function is None else printed_call(task.payload)
 
 
-def printed_call(payload: dict[str, Any]) -> str:
+def printed_call(payload: dict[str, Any], *, masks_links: bool = True) -> str:
     """Format the payload of a task function as a task list shows it."""
-    named = ((name, value) for name, value in masked(payload, in_links=True).items() if name != FUNCTION_KEY)
+    named = ((name, value) for name, value in masked(payload, in_links=masks_links).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
@@ -118,12 +118,12 @@ def subject_of(function: str | None, queue: str | None) -> str:
     return f"queue {queue!r}" if function is None else f"{function}()"
 
 
-def asked_text(payload: object) -> str | None:
+def asked_text(payload: object, *, masks_links: bool = True) -> str | None:
     """Return a one-line excerpt of the payload's `prompt` or `question` field, or None if it has neither."""
     fields = payload if isinstance(payload, dict) else {}
     for name in TEXT_FIELDS:
         if isinstance(text := fields.get(name), str) and text.strip():
-            return shortened(text if name == "question" else masked_urls(text))
+            return shortened(masked_urls(text) if masks_links and name != "question" else text)
     return None
 
 

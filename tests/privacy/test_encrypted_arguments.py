@@ -244,3 +244,15 @@ def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, ca
         visitor = Visitor(api, "root", operates=True)
         shown += [visitor.get(path).html for path in ("/", "/tasks", *(f"/tasks/{task_id}" for task_id in task_ids))]
     assert [text for text in shown if TEXT in text] == []
+
+
+def test_4_48_the_search_for_the_mark_ends_in_a_schema_that_contains_itself():
+    extra = {}
+    extra["self"] = extra
+
+    class Order(BaseModel):
+        amount: int = Field(1, json_schema_extra=extra)
+
+    def ship(order: Order): ...
+
+    assert App().task(ship).message(Order()).payload["order"] == {"amount": 1}

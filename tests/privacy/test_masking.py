@@ -24,6 +24,9 @@ def notify(token_type):
     recovery.mask(url)
     logging.getLogger("shop").info("Using %s", token_type)
     logging.getLogger("httpx").info("POST %s", url, exc_info=ConnectionError(url), extra=dict(of=[OSError(url)]))
+    key = "BEGIN KEY\\nQ7pem"
+    recovery.mask(key)
+    logging.getLogger("shop").info("Signing with %r", key, extra=dict(calls={{url: 1}}))
 """
 
 
@@ -81,6 +84,7 @@ def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
     ran = command.run("work", "--app", "shop:app", "--drain", "--log-format", "json")
     assert ('"POST ***"' in ran.err, "ConnectionError: ***" in ran.err, PATH in ran.err) == (True, True, False)
     assert "Using Bearer" in ran.err
+    assert "Signing with '***'" in ran.err
 
 
 def test_8_21_outside_a_task_it_only_checks_the_type():
@@ -100,7 +104,27 @@ def test_8_21_a_links_token_is_masked_for_people_only(command, others):
         shown += [visitor.get(path).html for path in ("/tasks", f"/tasks/{task_id}")]
     assert [("token=***" in text, "Zq9xW7" in text) for text in shown] == [(True, False)] * 4
     assert "sig=for-you" in shown[-1]
-    for link in (LINK, LINK.replace("Zq9xW7", "***")):
-        listing = command.run("list", "--argument", f"link={json.dumps(link)}", "--json")
-        assert [task["task_id"] for task in listing.json_lines()] == [task_id]
+    listing = command.run("list", "--argument", f"link={json.dumps(LINK)}", "--json")
+    assert [task["task_id"] for task in listing.json_lines()] == [task_id]
     assert LINK in command.run("show", task_id, "--json").out
+
+
+def test_8_2_a_masked_link_selects_no_task(open_queue):
+    """Otherwise, a line that is copied from a list would cancel all the tasks that look the same."""
+    queue = open_queue(principal="shop")
+    for key in ("SHOP-1", "SHOP-2"):
+        queue.send("default", {"recovery:function": "fetch", "path": f"/issues?key={key}"})
+    assert queue.count_tasks(argument='fetch(path="/issues?key=SHOP-2")') == 1
+    assert queue.count_tasks(argument='fetch(path="/issues?key=***")') == 0
+    assert queue.count_tasks(argument='path="/issues?key=***"') == 0
+
+
+def test_8_21_a_steps_label_is_masked_for_people_only(open_queue):
+    queue = open_queue(principal="shop")
+    app = App()
+    flow = app.task(lambda task: task.call("coder", {"prompt": f"Open {LINK}"}), name="flow", steps=True)
+    task_id = queue.send(flow.message()).task_id
+    run_claimable(queue, app)
+    (step,) = queue.explain(task_id).steps
+    assert step.label == f"Open {LINK}"
+    assert "token=***" in str(step)

@@ -121,10 +121,19 @@ class Reader:
 
 def has_encryption_mark(described: object) -> bool:
     """Return whether an annotation or a pydantic schema has `Encrypted`. Only a schema shows the fields of a class."""
-    if isinstance(described, dict):
-        return any(map(has_encryption_mark, described.values()))
-    parts = described if isinstance(described, list | tuple) else get_args(described)
-    return isinstance(described, EncryptionMark) or any(map(has_encryption_mark, parts))
+    parts = [described]
+    seen = set()  # A schema includes defaults and other values of the application, which may contain themselves.
+    for part in parts:  # The list grows during the loop.
+        if isinstance(part, EncryptionMark):
+            return True
+        if id(part) in seen:
+            continue
+        seen.add(id(part))
+        if isinstance(part, dict):
+            parts += part.values()
+        else:
+            parts += part if isinstance(part, list | tuple) else get_args(part)
+    return False
 
 
 def _names_serializer(schema: object) -> bool:
