@@ -28,8 +28,9 @@ def paste(command, text, *options):
     words = shlex.split(COMMAND.search(text)[1])
     if "--url" in words:
         place = words.index("--url") + 1
-        assert sa.make_url(words[place]).database == sa.make_url(command.url).database
-        words[place] = command.url
+        url = sa.make_url(words[place])
+        assert url.database == sa.make_url(command.url).database
+        words[place] = sa.make_url(command.url).update_query_dict(url.query).render_as_string(hide_password=False)
     ran = command.run(*words, *options)
     assert ran.code == 0, ran.err
 
@@ -56,6 +57,21 @@ def test_the_command_of_a_downgrade_names_a_schema_that_only_the_search_path_has
     paste(command, caplog.text)
     assert "tasks" not in table_names(command.url, "reports")
     assert "tasks" in table_names(command.url)
+
+
+@pytest.mark.parametrize("backend", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("schema", ["shop-prod", "My Shop"])
+def test_the_command_for_a_search_path_that_the_schema_option_would_refuse(command, schema):
+    engine = plain_engine(command.url)
+    run(engine, f'CREATE SCHEMA "{schema}"')
+    with in_revision(command.url) as connection:
+        connection.exec_driver_sql(f'SET LOCAL search_path TO "{schema}"')
+        recovery.alembic_upgrade("0027")
+    with engine.begin() as connection, pytest.raises(SchemaMismatch) as caught:
+        connection.exec_driver_sql(f'SET LOCAL search_path TO "{schema}"')
+        recovery.TaskRepository(connection, recovery.Settings()).claim("worker")
+    paste(command, str(caught.value))
+    assert "task_tenant_pauses" in table_names(command.url, schema)
 
 
 def test_the_command_for_missing_tables(command):

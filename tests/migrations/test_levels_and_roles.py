@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import sqlalchemy as sa
 
-from recovery import Busy, Misconfigured, alembic_upgrade, migrate, prepare_engine
+from recovery import Busy, Misconfigured, Unavailable, alembic_upgrade, migrate, prepare_engine
 from recovery.storage.schema import VERSION
 from tests.migrations import samples
 from tests.migrations.engines import in_revision, plain_engine, table_names
@@ -33,6 +33,8 @@ def engine_at_a_higher_level(url, kind):
     )
     if kind == "listener":
         sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("SELECT 1"))
+    if kind == "listener for statements":
+        sa.event.listen(engine, "before_cursor_execute", lambda _, cursor, *__: cursor.execute("SELECT 1"))
     return prepare_engine(engine) if kind == "prepared" else engine
 
 
@@ -59,7 +61,10 @@ def migrate_together(url, kind):
 
 
 @each_start
-@pytest.mark.parametrize("kind", ["psycopg", "psycopg2", "prepared", "default of the server", "autocommit", "listener"])
+@pytest.mark.parametrize(
+    "kind",
+    ["psycopg", "psycopg2", "prepared", "default of the server", "autocommit", "listener", "listener for statements"],
+)
 def test_9_1_engines_at_any_level_migrate_together_and_keep_it(empty_url, kind, start):
     create(empty_url, start)
     migrate_together(empty_url, kind)
@@ -128,6 +133,19 @@ def test_9_1_a_pool_listeners_search_path_applies_at_a_higher_level(empty_url):
     sa.event.listen(engine, "checkout", choose_schema)
     migrate(engine)
     assert ("tasks" in table_names(empty_url, "acme"), table_names(empty_url)) == (True, [])
+
+
+def test_9_1_a_pooled_connection_that_has_died_is_unavailable_and_replaced(empty_url):
+    engine = sa.create_engine(sa.make_url(empty_url).set(drivername="postgresql+psycopg"))
+    with engine.connect() as connection:
+        process_id = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
+    samples.run_script(empty_url, f"SELECT pg_terminate_backend({process_id}, 10000)")
+    try:
+        with pytest.raises(Unavailable):
+            migrate(engine)
+        assert migrate(engine) == VERSION
+    finally:
+        engine.dispose()
 
 
 def test_9_1_a_snapshot_does_not_shorten_the_wait_for_a_lock(empty_url):

@@ -20,15 +20,17 @@ UNSUPPORTED: Final = "recovery may not support this release of Alembic. Upgrade 
 
 
 def running_migration() -> MigrationContext | None:
-    """Return the context of the application's Alembic while it runs revisions, and otherwise None.
-
-    Alembic also keeps the context after a revision has failed, so compare its `bind` with the connection in question.
-    """
+    """Return the context of the application's Alembic while it runs revisions, and otherwise None."""
     try:
         migration: MigrationContext = sys.modules["alembic.op"].get_context()
     except (KeyError, NameError, AttributeError):
         return None
     return migration
+
+
+def is_connected(migration: MigrationContext) -> bool:
+    """Return whether a context has an open connection. Alembic keeps the context after a revision has failed."""
+    return not getattr(migration.bind, "closed", True)
 
 
 def options_of(migration: MigrationContext) -> dict[str, Any]:

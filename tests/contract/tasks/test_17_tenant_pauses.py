@@ -215,6 +215,19 @@ def test_17_12_a_role_that_cannot_read_the_pauses_goes_on_without_them(queue, pl
     assert caplog.text.count("GRANT SELECT, INSERT, UPDATE, DELETE ON task_tenant_pauses") == 1
 
 
+@only_postgresql
+def test_17_12_a_role_that_can_only_read_the_pauses_can_set_the_limit(queue, plain_engine):
+    role = f"worker_{uuid.uuid4().hex}"
+    with plain_engine.connect() as connection, connection.begin() as transaction:
+        connection.exec_driver_sql(
+            f"CREATE ROLE {role}; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role};"
+            f"REVOKE INSERT, UPDATE, DELETE ON task_tenant_pauses FROM {role}; SET LOCAL ROLE {role}"
+        )
+        queue.on(connection).limit("sms", per_tenant=2)
+        assert [status.limit.per_tenant for status in queue.on(connection).queues()] == [2]
+        transaction.rollback()
+
+
 @pytest.mark.slow
 def test_17_12_a_move_keeps_the_pauses_and_a_downgrade_asks(queue, database_url, tmp_path, request, backend):
     send(queue, "a")

@@ -290,19 +290,18 @@ def test_9_13_a_generated_history_passes_pytest_alembic(new_database, tmp_path, 
             check(runner)
 
 
-each_sender = pytest.mark.parametrize(
-    "sender",
-    [
-        'recovery.InboxRepository(op.get_bind(), recovery.Settings(principal="me"))',
-        'recovery.Queue.open(op.get_bind().engine.url, lazy=True, principal="me").on(op.get_bind())',
-        'recovery.App(url=op.get_bind().engine.url, principal="me").task(lambda a, b: 1, name="f").on(op.get_bind())',
-    ],
-    ids=["repository", "queue", "function"],
-)
+SENDERS = {
+    "repository": 'recovery.InboxRepository(op.get_bind(), recovery.Settings(principal="me"))',
+    "queue": 'recovery.Queue.open(op.get_bind().engine.url, lazy=True, principal="me").on(op.get_bind())',
+    "function": (
+        'recovery.App(url=op.get_bind().engine.url, principal="me").task(lambda a, b: 1, name="f").on(op.get_bind())'
+    ),
+}
+OPENS_A_QUEUE = 'with recovery.Queue.open(op.get_bind().engine.url, principal="me") as queue: queue.on(op.get_bind())'
 
 
 @pytest.mark.slow
-@each_sender
+@pytest.mark.parametrize("sender", [*SENDERS.values(), OPENS_A_QUEUE], ids=[*SENDERS, "own connection"])
 def test_9_13_a_pending_revision_that_sends_gets_advice_that_works(empty_url, tmp_path, sender):
     """The generated upgrade comes after it, so running Alembic again would fail in the same way."""
     application = Application(tmp_path, plain_engine(empty_url))
@@ -323,7 +322,7 @@ def test_9_13_a_pending_revision_that_sends_gets_advice_that_works(empty_url, tm
 
 
 @pytest.mark.slow
-@each_sender
+@pytest.mark.parametrize("sender", SENDERS.values(), ids=SENDERS)
 def test_9_13_an_old_revision_can_send_to_tables_of_the_same_run(empty_url, tmp_path, sender):
     """Also when a test suite runs the history again with the same engine."""
     application = Application(tmp_path, plain_engine(empty_url))

@@ -34,9 +34,10 @@ class TenantPauseSql(Sql):
         return self.execute(sa.delete(pauses).where(is_current(pauses, queue), pauses.c.tenant == tenant)).rowcount > 0
 
     def end_all(self, queue: str) -> None:
-        """Delete all pauses of a queue."""
+        """End all pauses of a queue. If it has none, the role needs no right to delete."""
         pauses = self.tables.tenant_pauses
-        self.execute(sa.delete(pauses).where(pauses.c.queue == queue))
+        if self.of_queue(queue):
+            self.execute(sa.delete(pauses).where(pauses.c.queue == queue))
 
 
 def is_current(pauses: sa.Table, queue: str | sa.ColumnElement[str]) -> sa.ColumnElement[bool]:
