@@ -223,8 +223,8 @@ def test_17_12_a_role_that_can_only_read_the_pauses_can_set_the_limit(queue, pla
             f"CREATE ROLE {role}; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role};"
             f"REVOKE INSERT, UPDATE, DELETE ON task_tenant_pauses FROM {role}; SET LOCAL ROLE {role}"
         )
-        queue.on(connection).limit("sms", per_tenant=2)
-        assert [status.limit.per_tenant for status in queue.on(connection).queues()] == [2]
+        queue.on(connection).limit("sms", per_tenant=3)
+        assert {status.queue: status.limit.per_tenant for status in queue.on(connection).queues()}["sms"] == 3
         transaction.rollback()
 
 

@@ -73,17 +73,14 @@ def test_4_17_each_failed_tenant_stays_paused_until_its_own_success(start):
     assert (texts.count("failed", "a"), texts.count("pending", "a"), texts.count("done", "b")) == (4, 6, 8)
 
 
-def test_4_17_other_tenants_retries_go_on(start):
-    texts = start("a", max_attempts=9)
-    texts.send("a" * 10 + "c")
-    texts.live()
-    texts.errors["b"] = PermissionError("401")
-    texts.send("b")
-    texts.live()
-    del texts.errors["b"]
-    texts.live(10)
-    assert texts.count("done", "b") == 1
-    assert sum(task.attempts for task in texts.queue.tasks(tenant="a")) == 10
+def test_4_17_any_tenants_success_ends_a_pause_of_retries(start):
+    """Otherwise, the retries of one tenant's bad records would run at one a minute, ahead of its good ones."""
+    texts = start("a", max_attempts=3)
+    texts.send("a" * 20)
+    for _ in range(20):
+        texts.live(10)
+        texts.send("b")
+    assert texts.count("failed", "a") == 20
 
 
 @pytest.mark.parametrize(
