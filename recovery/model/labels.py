@@ -118,12 +118,12 @@ def subject_of(function: str | None, queue: str | None) -> str:
     return f"queue {queue!r}" if function is None else f"{function}()"
 
 
-def asked_text(payload: object, *, masks_links: bool = True) -> str | None:
+def asked_text(payload: object) -> str | None:
     """Return a one-line excerpt of the payload's `prompt` or `question` field, or None if it has neither."""
     fields = payload if isinstance(payload, dict) else {}
     for name in TEXT_FIELDS:
         if isinstance(text := fields.get(name), str) and text.strip():
-            return shortened(masked_urls(text) if masks_links and name != "question" else text)
+            return shortened(text if name == "question" else masked_urls(text))
     return None
 
 

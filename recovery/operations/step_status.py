@@ -15,7 +15,7 @@ from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
 from recovery.model.labels import asked_text
 from recovery.model.messages import function_of
-from recovery.model.secrets import MASK, SECRET_NAME, masked_start, masked_urls
+from recovery.model.secrets import MASK, SECRET_NAME, masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
 from recovery.repositories.sql.common import Sql
@@ -80,8 +80,9 @@ class StepStatus:
             return f"sleep until {when}"
         if self.task_id is None:
             return f"{self.kind} {self.target!r}: stored{value}"
-        asked = self.question or (self.label and masked_urls(self.label))
-        question, answer = ("" if text is None else f" {quoted_text(text)}" for text in (asked, self.answer))
+        question, answer = (
+            "" if text is None else f" {quoted_text(text)}" for text in (self.question or self.label, self.answer)
+        )
         outcome = f"{self.by!r} answered{answer} at {when}" if self.by else self.state or "purged"
         outcome += "" if self.comment is None else f", with the comment {quoted_text(self.comment)}"
         return f"{self.kind} {self.target!r}{question}: {outcome}{value} (task {short_id(self.task_id)})"
@@ -122,7 +123,7 @@ def _sender_label(wait_payload: str | None) -> str | None:
 def _label_from_payload(payload_start: str | None) -> str | None:
     payload = decoded(payload_start or "null")
     function = function_of(payload)
-    return asked_text(payload, masks_links=False) if function is None else f"{function}()"
+    return asked_text(payload) if function is None else f"{function}()"
 
 
 def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: RetryPlan | None) -> tuple[StepStatus, ...]:

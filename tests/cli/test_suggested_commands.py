@@ -28,9 +28,8 @@ def paste(command, text, *options):
     words = shlex.split(COMMAND.search(text)[1])
     if "--url" in words:
         place = words.index("--url") + 1
-        url = sa.make_url(words[place])
-        assert url.database == sa.make_url(command.url).database
-        words[place] = sa.make_url(command.url).update_query_dict(url.query).render_as_string(hide_password=False)
+        assert sa.make_url(words[place]).database == sa.make_url(command.url).database
+        words[place] = command.url
     ran = command.run(*words, *options)
     assert ran.code == 0, ran.err
 
@@ -60,18 +59,15 @@ def test_the_command_of_a_downgrade_names_a_schema_that_only_the_search_path_has
 
 
 @pytest.mark.parametrize("backend", ["postgresql"], indirect=True)
-@pytest.mark.parametrize("schema", ["shop-prod", "My Shop"])
-def test_the_command_for_a_search_path_that_the_schema_option_would_refuse(command, schema):
-    engine = plain_engine(command.url)
-    run(engine, f'CREATE SCHEMA "{schema}"')
-    with in_revision(command.url) as connection:
-        connection.exec_driver_sql(f'SET LOCAL search_path TO "{schema}"')
+def test_the_command_for_a_search_path_that_the_schema_option_would_refuse(command):
+    default_path = f'ALTER DATABASE {sa.make_url(command.url).database} SET search_path TO "shop-prod"'
+    run(plain_engine(command.url), 'CREATE SCHEMA "shop-prod"', default_path)
+    with in_revision(command.url):
         recovery.alembic_upgrade("0027")
-    with engine.begin() as connection, pytest.raises(SchemaMismatch) as caught:
-        connection.exec_driver_sql(f'SET LOCAL search_path TO "{schema}"')
-        recovery.TaskRepository(connection, recovery.Settings()).claim("worker")
+    with pytest.raises(SchemaMismatch) as caught:
+        Queue.open(command.url)
     paste(command, str(caught.value))
-    assert "task_tenant_pauses" in table_names(command.url, schema)
+    assert "task_tenant_pauses" in table_names(command.url, "shop-prod")
 
 
 def test_the_command_for_missing_tables(command):

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import sqlalchemy as sa
 
-from recovery import Busy, Misconfigured, Unavailable, alembic_upgrade, migrate, prepare_engine
+from recovery import Busy, Misconfigured, alembic_upgrade, migrate, prepare_engine
 from recovery.storage.schema import VERSION
 from tests.migrations import samples
 from tests.migrations.engines import in_revision, plain_engine, table_names
@@ -76,7 +76,7 @@ def test_9_1_a_hundred_races_of_engines_at_a_higher_level(new_database):
     for number in range(100):
         url = new_database()
         create(url, "0025" if number % 2 else None)
-        migrate_together(url, "listener" if number % 3 else "psycopg")
+        migrate_together(url, ("psycopg", "listener", "listener for statements")[number % 3])
 
 
 @each_start
@@ -135,17 +135,16 @@ def test_9_1_a_pool_listeners_search_path_applies_at_a_higher_level(empty_url):
     assert ("tasks" in table_names(empty_url, "acme"), table_names(empty_url)) == (True, [])
 
 
-def test_9_1_a_pooled_connection_that_has_died_is_unavailable_and_replaced(empty_url):
-    engine = sa.create_engine(sa.make_url(empty_url).set(drivername="postgresql+psycopg"))
-    with engine.connect() as connection:
-        process_id = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
-    samples.run_script(empty_url, f"SELECT pg_terminate_backend({process_id}, 10000)")
-    try:
-        with pytest.raises(Unavailable):
-            migrate(engine)
-        assert migrate(engine) == VERSION
-    finally:
-        engine.dispose()
+def test_9_1_a_statement_listener_sees_the_beginning_of_the_transaction(empty_url):
+    def choose_schema(_, cursor, *__):
+        if cursor.connection.info.transaction_status.name == "IDLE":
+            cursor.execute("SET LOCAL search_path TO acme")
+
+    samples.run_script(empty_url, "CREATE SCHEMA acme")
+    engine = plain_engine(empty_url)
+    sa.event.listen(engine, "before_cursor_execute", choose_schema)
+    migrate(engine)
+    assert ("tasks" in table_names(empty_url, "acme"), table_names(empty_url)) == (True, [])
 
 
 def test_9_1_a_snapshot_does_not_shorten_the_wait_for_a_lock(empty_url):

@@ -119,12 +119,12 @@ def test_8_2_a_masked_link_selects_no_task(open_queue):
     assert queue.count_tasks(argument='path="/issues?key=***"') == 0
 
 
-def test_8_21_a_steps_label_is_masked_for_people_only(open_queue):
+def test_8_21_a_steps_label_is_masked_before_it_is_shortened(open_queue):
+    prompt = f"Read postgresql://reports:{'Zq9xW7' * 20}@db.test/shop"
     queue = open_queue(principal="shop")
     app = App()
-    flow = app.task(lambda task: task.call("coder", {"prompt": f"Open {LINK}"}), name="flow", steps=True)
+    flow = app.task(lambda task: task.call("coder", {"prompt": prompt}), name="flow", steps=True)
     task_id = queue.send(flow.message()).task_id
     run_claimable(queue, app)
     (step,) = queue.explain(task_id).steps
-    assert step.label == f"Open {LINK}"
-    assert "token=***" in str(step)
+    assert step.label == "Read postgresql://reports:***@db.test/shop"

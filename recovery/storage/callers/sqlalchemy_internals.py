@@ -121,6 +121,12 @@ def _create_and_report(create: Callable[[], Any], report: Callable[[Any], None])
     return session
 
 
+def has_statement_listener(connection: sa.Connection, *, is_prepared: bool) -> bool:
+    """Return whether the application listens for `before_cursor_execute`, or may do so."""
+    listeners = getattr(connection.dispatch, "before_cursor_execute", None)
+    return listeners is None or len(listeners) > is_prepared + len(_own_listeners)
+
+
 def is_unobserved(bind: sa.Engine | sa.Connection, *, is_prepared: bool = True) -> bool:
     """Return whether the library can bypass SQLAlchemy without the application noticing.
 

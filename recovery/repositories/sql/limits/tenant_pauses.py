@@ -34,9 +34,9 @@ class TenantPauseSql(Sql):
         return self.execute(sa.delete(pauses).where(is_current(pauses, queue), pauses.c.tenant == tenant)).rowcount > 0
 
     def end_all(self, queue: str) -> None:
-        """End all pauses of a queue. If it has none, the role needs no right to delete."""
+        """Delete all pauses of a queue. If it has none, the role needs no right to delete."""
         pauses = self.tables.tenant_pauses
-        if self.of_queue(queue):
+        if self.execute(sa.select(sa.exists().where(pauses.c.queue == queue))).scalar():
             self.execute(sa.delete(pauses).where(pauses.c.queue == queue))
 
 
