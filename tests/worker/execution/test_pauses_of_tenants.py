@@ -1,4 +1,4 @@
-"""A function's pause after failures spares the tenants that have not failed (clause 4.17)."""
+"""A function's pause after failures spares the other tenants if only one has failed (clause 4.17)."""
 
 import pickle
 from contextlib import ExitStack
@@ -66,11 +66,11 @@ def test_4_17_a_failing_tenant_has_its_own_pause_and_its_own_trials(shop, start,
 
 def test_4_17_each_failed_tenant_stays_paused_until_its_own_success(start):
     texts = start("ab")
-    texts.send("ab" * 10)
+    texts.send("a" * 10 + "c" + "b" * 10)
     texts.live()
     del texts.errors["b"]
     texts.live(70)
-    assert (texts.count("failed", "a"), texts.count("pending", "a"), texts.count("done", "b")) == (4, 6, 8)
+    assert (texts.count("failed", "a"), texts.count("pending", "a"), texts.count("done", "b")) == (6, 4, 5)
 
 
 def test_4_17_any_tenants_success_ends_a_pause_of_retries(start):
@@ -84,7 +84,7 @@ def test_4_17_any_tenants_success_ends_a_pause_of_retries(start):
 
 
 @pytest.mark.parametrize(
-    ("tenants", "options"), [("abcde", {}), ("aaaa-", {}), ("aaaaa", {"pause_all": True}), ("a", {"pause_after": 1})]
+    ("tenants", "options"), [("aaaab", {}), ("aaaa-", {}), ("aaaaa", {"pause_all": True}), ("a", {"pause_after": 1})]
 )
 def test_4_17_otherwise_the_whole_function_is_paused(start, tenants, options):
     texts = start(tenants, **options)
@@ -100,21 +100,23 @@ def test_4_17_an_outage_is_recognized_although_each_tenants_tasks_come_together(
     texts = start(tenants)
     texts.send("".join(tenant * 3 for tenant in tenants))
     texts.live()
-    assert texts.count("failed") == 8
+    assert texts.count("failed") == 5
     (concern,) = [concern for concern in shop.overview().attention if concern.kind == "function_paused"]
-    assert "52 held by a pause, next trial" in concern.sentence
+    assert "55 held by a pause, next trial" in concern.sentence
     texts.live(200)
-    assert texts.count("failed") == 11
+    assert texts.count("failed") == 8
     texts.errors.clear()
     texts.live(70)
-    assert texts.count("done") == 49
+    assert texts.count("done") == 52
 
 
-def test_4_17_until_a_success_each_further_tenant_costs_one_task(start):
-    texts = start("abcdefg")
-    texts.send("".join(tenant * 20 for tenant in "abcdefg"))
+def test_4_17_an_outage_among_few_tenants_has_one_trial_for_all(start):
+    texts = start("abc")
+    texts.send("".join(tenant * 20 for tenant in "abc"))
     texts.live()
-    assert [texts.count("failed", tenant) for tenant in "abcdefg"] == [5, 1, 1, 1, 1, 0, 0]
+    assert [texts.count("failed", tenant) for tenant in "abc"] == [5, 1, 0]
+    texts.live(200)
+    assert texts.count("failed") == 9
 
 
 def test_4_17_an_outage_uses_up_no_tenants_retries(start):
