@@ -15,8 +15,8 @@ from tests.plugins.databases import only_postgresql
 pytestmark = pytest.mark.release(part="tortures")
 
 
-def torture(*options):
-    command = [sys.executable, "-m", "recovery", "torture", "--minutes=0.1", "--seed=1", "--json", *options]
+def torture(*options, program=("-m", "recovery")):
+    command = [sys.executable, *program, "torture", "--minutes=0.1", "--seed=1", "--json", *options]
     return subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
 
 
@@ -65,8 +65,7 @@ main()
 
 @pytest.mark.torture
 def test_a_task_that_was_deleted_without_keep_is_reported_as_lost():
-    command = [sys.executable, "-c", LOSES_A_TASK, "torture", "--minutes=0.1", "--seed=1", "--json"]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
+    ran = torture(program=("-c", LOSES_A_TASK))
     assert ran.returncode == 1, ran.stderr
     assert json.loads(ran.stdout)["lost"] > 0
 
@@ -82,8 +81,7 @@ main()
 
 @pytest.mark.torture
 def test_a_start_during_a_tenants_pause_is_reported():
-    command = [sys.executable, "-c", IGNORES_PAUSES, "torture", "--minutes=0.5", "--seed=1", "--json"]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
+    ran = torture("--minutes=0.5", program=("-c", IGNORES_PAUSES))
     assert ran.returncode == 1, ran.stderr
     assert "started during its pause" in json.loads(ran.stdout)["findings"][0]
 
