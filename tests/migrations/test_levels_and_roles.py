@@ -135,6 +135,14 @@ def test_9_1_a_pool_listeners_search_path_applies_at_a_higher_level(empty_url):
     assert ("tasks" in table_names(empty_url, "acme"), table_names(empty_url)) == (True, [])
 
 
+@each_start
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "AUTOCOMMIT"])
+def test_9_1_a_driver_that_the_queue_does_not_support_can_migrate(empty_url, level, start):
+    create(empty_url, start)
+    assert migrate(plain_engine(empty_url, "postgresql+pg8000", isolation_level=level)) == VERSION
+    assert "tasks" in table_names(empty_url)
+
+
 def test_9_1_a_statement_listener_sees_the_beginning_of_the_transaction(empty_url):
     def choose_schema(_, cursor, *__):
         if cursor.connection.info.transaction_status.name == "IDLE":
