@@ -106,7 +106,7 @@ def test_4_48_the_stored_form():
         (Revealing, Revealing(link=TEXT)),
         (list[Revealing] | None, [Revealing(link=TEXT)]),
         (Secret, SecretStr(None)),
-        (str | Secret, TEXT),
+        pytest.param(str | Secret, TEXT, id="text or secret"),
         (Mail, {"subject": "Reset", "link": TEXT}),
         (Mail, Mail.model_construct(subject="Reset", link=TEXT)),
         (Annotated[Secret, Field(max_length=3)], SECRET),
