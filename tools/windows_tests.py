@@ -19,12 +19,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 URL_VARIABLE = "RECOVERY_TEST_POSTGRES_URL"
 PACKAGES = (
-    "a2wsgi aiosqlite alembic asyncpg cronsim fastapi flask flask-sqlalchemy freezegun greenlet httpx2 hypothesis "
-    "jinja2 pg8000 psutil psycopg psycopg-binary psycopg2-binary pydantic pytest pytest-timeout pytest-xdist rich "
-    "sentry-sdk sqlalchemy standardwebhooks starlette typer tzdata urllib3 uv uvicorn waitress"
+    "a2wsgi aiosqlite alembic asyncpg cronsim cryptography fastapi flask flask-sqlalchemy freezegun greenlet httpx2 "
+    "hypothesis jinja2 pg8000 psutil psycopg psycopg-binary psycopg2-binary pydantic pytest pytest-timeout "
+    "pytest-xdist rich sentry-sdk sqlalchemy standardwebhooks starlette typer tzdata urllib3 uv uvicorn waitress"
 )
-OLDER = {"pydantic": "2.7.1", "fastapi": "0.115.6", "starlette": "0.41.3"}
-"""Later releases of pydantic need a DLL that Wine 8 lacks. The other two follow from that."""
+OLDER = {"cryptography": "42.0.0", "pydantic": "2.7.1", "fastapi": "0.115.6", "starlette": "0.41.3"}
+"""Later releases of cryptography and pydantic need a DLL that Wine 8 lacks. The other two follow from that."""
 ALL = (
     "tests/windows",
     "tests/contract",
@@ -35,6 +35,7 @@ ALL = (
     "tests/compat",
     "tests/worker",
     "tests/app/functions",
+    "tests/privacy/test_encrypted_arguments.py",
 )
 QUICK = (
     "tests/windows/test_files.py",
