@@ -17,6 +17,7 @@ import sqlalchemy as sa
 from recovery import AuthContext, Envelope, Misconfigured, Queue, Receiver, migrate, open_engine
 from recovery.model.messages import generated_id
 from recovery.storage import schema
+from recovery.storage.backends.sqlite import drivers
 
 from .postgres import Server, free_port
 
@@ -84,7 +85,11 @@ class Tables:
     def snapshot(self) -> Iterator[None]:
         """Keep a snapshot open, as a long report does."""
         with self.connect() as report:
-            report.exec_driver_sql("BEGIN" if self.folder else "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            if self.folder:
+                # The engine would warn about a plain BEGIN, which is harmless in a transaction that only reads.
+                drivers.execute(report.connection.dbapi_connection, "BEGIN")
+            else:
+                report.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             report.scalar(sa.select(sa.func.count()).select_from(self.schema.pauses))
             yield
 
