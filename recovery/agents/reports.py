@@ -265,7 +265,7 @@ def read_acp(log: Sequence[Event]) -> Report:
 def _acp_tokens(usage: Mapping[str, Any]) -> int | None:
     counts = [_number(usage.get(name)) for name in ("inputTokens", "outputTokens")]
     total = _number(usage.get("totalTokens")) if None in counts else sum(filter(None, counts))
-    return tokens(usage) if total is None else int(total)  # A run of 0.7.0 has logged the counts under other names.
+    return tokens(usage) if total is None else int(total)  # A stored log may have the counts under other names.
 
 
 def _denied_kinds(log: Sequence[Event]) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ except ImportError as error:
     ) from error
 
 FIELD: Final = "recovery:secret"
-"""The only member of the stored object. Earlier releases mask it, because of its name."""
+"""The only member of the stored object. Lists and the page mask it, because of its name."""
 VERSION: Final = b"\x01"
 """The first byte of the data that is encrypted. The text follows in UTF-8."""
 KEY_SIZES: Final = (32, 48, 64)

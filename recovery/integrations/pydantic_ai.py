@@ -134,7 +134,7 @@ class _AgentRun:
     doubted_turn: int | None = None
     """A replayed turn whose output was rejected, without a stored verdict that says so."""
     first_run_id: str | None = None
-    """None if release 0.8.0 has begun the run."""
+    """None if the run is stored without ids, in the form of release 0.8.0."""
     began_at: datetime = field(default_factory=partial(datetime.now, UTC))
     stored_time: datetime | None = None
     """When the latest step ended. This is the same in each replay."""
@@ -504,7 +504,7 @@ def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
 
 
 def _with_facts(result: Any, **facts: object) -> object:
-    """Add the time and other facts to the result of a model call or a tool call. Release 0.8.0 ignores them."""
+    """Add the time and other facts to the result of a model call or a tool call."""
     return {**result, METADATA_KEY: {"at": datetime.now(UTC).isoformat(), **facts}}
 
 

@@ -29,7 +29,7 @@ LATE_SECONDS: Final = 60.0
 NAME_BYTES_MAX: Final = 100
 """The maximum length of a schedule name. The name and a timestamp must fit into a message id together."""
 OPTION_COLUMNS: Final = ("title", "keep", "tenant")
-"""The options that have a column of their own, because earlier releases cannot fire a schedule with unknown options."""
+"""The options that are stored in a column of their own, and not in `options`."""
 
 
 @dataclass(frozen=True, slots=True)

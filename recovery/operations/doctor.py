@@ -199,7 +199,7 @@ def _check_sequence(connection: sa.Connection, inbox: sa.Table) -> Iterator[Find
 
 def _check_calls(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     callers = CallerSql(Unit(connection, settings))
-    remedy = "Run a worker or the service of this release for a minute. Restart any that run an earlier release."
+    remedy = "Run a worker or the service for a minute."
     if count := len(callers.suspended_without_calls()):
         yield Finding("warning", f"Suspended tasks whose calls have all ended: {count}.", remedy)
     if count := len(callers.ended_with_open_calls()):

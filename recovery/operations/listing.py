@@ -114,7 +114,7 @@ def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
 def cost_usd(task: Task) -> float | None:
     """Return a task's cost in US dollars, or None if it is unknown.
 
-    If no cost is stored, as for a task from an earlier release, use the `cost_usd` field of the task's result.
+    If no cost is stored in the task's own column, use the `cost_usd` field of the task's result.
     """
     if task.cost_usd is not None or task.unknown_cost_runs:
         return task.cost_usd

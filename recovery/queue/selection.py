@@ -93,7 +93,7 @@ def _repeats_unlisted_call(queue: Queue, task_id: str) -> bool:
 
 
 def _is_dropped(task: Task) -> bool:
-    # Releases before 0.7.0 record this only in the reason. Its wording is part of the contract.
+    # A stored task may lack `superseded_by`, so read its reason. That wording is part of the contract.
     has_reason = (task.reason or "").startswith((SKIPPED_FOR, SKIPPED_FOR_OPEN, REPLACED_BY))
     return has_reason and task.state == CANCELLED and task.key is not None
 

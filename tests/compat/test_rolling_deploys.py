@@ -50,7 +50,7 @@ def test_9_2_a_revision_that_excludes_this_release(engine, database_url):
 
 
 def test_9_2_journal_entries_without_a_kind(engine, database_url):
-    """What a process of 0.1.0 (schema 0001) writes gives the same timeline."""
+    """Entries as they were stored at revision 0001 give the same timeline."""
     clock = ManualClock(1000.0)
     with Queue.open(database_url, principal="me", clock=clock, lease_seconds=10) as queue:
         task_id = queue.send("default", {}).task_id

@@ -222,7 +222,7 @@ class AgentHandler:
         if self._check is not None:
             self._check.note_parent_result(parent_result)
         name = str(checkpoint.get("worktree", ""))
-        if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release started the task.
+        if not name and isinstance(run := checkpoint.get("run"), dict):  # The checkpoint names only its run.
             name = short_id(Path(str(run.get("folder"))).name)
         try:
             with locked(repository):
@@ -240,7 +240,7 @@ class AgentHandler:
                 self._check.note_lost_worktree(earlier)
             if is_new or "run" not in checkpoint:
                 first_commit = worktree.head()
-            else:  # If an earlier release started the task, the checkpoint lacks this entry.
+            else:  # A stored checkpoint may lack this entry.
                 first_commit = as_commit(checkpoint.get(FIRST_COMMIT)) or commit or worktree.fork_point()
             claim = self._runs.remember(claim, **{FIRST_COMMIT: first_commit})
         except Failed as error:

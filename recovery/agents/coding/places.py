@@ -78,7 +78,7 @@ class Worktree:
     @classmethod
     def named(cls, repository: Path, name: str, subject: str) -> Worktree:
         """Return the worktree with this name, which may not exist yet."""
-        folder = data_folder() / WORKTREES / name  # Earlier releases used this path, whatever the repository.
+        folder = data_folder() / WORKTREES / name  # A kept worktree may lie here, without its repository's folder.
         if not (
             folder.exists() and f"worktree {folder.resolve()}\n" in git(repository, "worktree", "list", "--porcelain")
         ):

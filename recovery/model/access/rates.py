@@ -37,7 +37,7 @@ def _parsed(text: str) -> Rate:
     seconds = match and exact_span(match[2] if match[2][0].isdigit() else f"1{match[2]}")
     if not (match and seconds and (per_second := Fraction(match[1]) / seconds)):
         raise _refusal(f"{USAGE} For minutes, write m or min, and not M." if match and "M" in match[2] else USAGE)
-    # Earlier releases can parse only a whole number per standard period. Prefer the period that the user wrote.
+    # A rate is stored as a whole number per standard period. Prefer the period that the user wrote.
     for period in sorted(PERIOD_SECONDS.values(), key=lambda period: period != seconds):
         if (count := per_second * period).denominator == 1:
             if count > COUNT_MAX:

@@ -32,7 +32,7 @@ class NewLimits:
             raise InvalidEnvelope("fair must be True or False.", field="fair")
         if self.per_tenant is not None:
             checked_int(self.per_tenant, "per_tenant", 1, RUNNING_MAX)
-            set_fields(self, fair=True)  # Earlier releases delete a queue's limits if they know none of them.
+            set_fields(self, fair=True)  # Clause 17.10.
 
 
 START_LIMITS: Final = tuple(each.name for each in fields(NewLimits) if each.name != "backlog")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
 from itertools import starmap
 from typing import Final
 
@@ -15,7 +14,6 @@ from recovery.model import states
 from recovery.model.exchange import Declined
 from recovery.model.messages import QueueStatus, WorkerStatus
 from recovery.model.overview import Concern, Overview
-from recovery.model.queue_limits import QueueLimit
 from recovery.model.validation import checked_text
 from recovery.operations.attention import wording
 from recovery.operations.attention.backlogs import BEHIND_TASKS_MIN, Backlogs
@@ -54,7 +52,6 @@ URGENCY: Final = (
     (kinds.RUNNING_LONG, kinds.CUT_OFF),
     (kinds.OUTCOME_UNKNOWN,),
     (kinds.TENANT_PAUSED, Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
-    (kinds.LIMITS_IGNORED,),
     (kinds.QUEUE_FULL, kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
     (kinds.QUESTIONS,),
 )
@@ -99,7 +96,7 @@ def overview(
         cut_off and wording.cut_off(cut_off, CUT_OFFS_MIN),
         *starmap(wording.held_function, held.items()),
         *(_unknown_code(facts) if has_pending else ()),
-        *_limits(queues, workers),
+        *_full_queues(queues),
         *(
             concern
             for status in served
@@ -157,13 +154,10 @@ def _paused_tenants(backlogs: Backlogs, status: QueueStatus) -> Iterator[Concern
         yield wording.more_tenants_paused(status.queue, sum(counts[tenant] for tenant in others), len(others))
 
 
-def _limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+def _full_queues(queues: Sequence[QueueStatus]) -> Iterator[Concern]:
     for status in queues:
         if status.limit is None:
             continue
-        owners = [worker.owner for worker in workers if worker.ignores_limits and status.queue in worker.queues]
-        if owners and replace(status.limit, backlog=None) != QueueLimit():
-            yield wording.ignored_limits(status.queue, owners)
         count = status.waiting + status.later + status.blocked
         if status.limit.backlog and count >= NEARLY_FULL * status.limit.backlog:
             yield wording.full(status.queue, count, status.limit.backlog)

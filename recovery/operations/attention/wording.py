@@ -174,13 +174,6 @@ def with_causes(sentence: str, causes: Sequence[str]) -> str:
     return ". ".join([sentence, *(cause[0].upper() + cause[1:] for cause in causes)])
 
 
-def ignored_limits(queue: str, owners: Sequence[str]) -> Concern:
-    """Describe the workers that are too old to obey a queue's limits."""
-    who = f"The worker {owners[0]!r}" + (f" and {len(owners) - 1} more ignore" if owners[1:] else " ignores")
-    sentence = f"{who} the limits of {queue!r}. Upgrade every worker and service of an earlier release"
-    return Concern(kinds.LIMITS_IGNORED, len(owners), sentence, suggested("limit", queue), queue)
-
-
 def full(queue: str, count: int, limit: int) -> Concern:
     """Describe a queue that is at or near its backlog limit."""
     state = "full, and refuses new tasks" if count >= limit else "nearly full"

@@ -104,7 +104,7 @@ KIND_BY_REASON: Final = {
     states.DELIVERY_LEASE_EXPIRED: EntryKind.LEASE_EXPIRED,
     states.RESUMED: EntryKind.RESUMED,
 }
-"""Maps a reason to a `EntryKind`, for entries that version 0.1.0 (revision 0001) wrote without a kind."""
+"""Maps a reason to an `EntryKind`, for the entries that are stored without a kind."""
 
 
 class EntryRow(NumberedRow):

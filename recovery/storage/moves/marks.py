@@ -3,7 +3,7 @@
 The record is attached to the version table: as a comment on PostgreSQL, and inside an idle trigger on SQLite. It
 therefore needs no revision, is not copied with the rows, and disappears when the tables are dropped.
 
-The source is closed by triggers, which also stop processes that are already connected, and those of earlier releases.
+The source is closed by triggers, which also stop processes that are already connected.
 """
 
 from __future__ import annotations
@@ -54,10 +54,7 @@ class Marks:
     arrival_id: str | None = None
     arrived_rows: Mapping[str, int] | None = None
     awaited_source: str | None = None
-    """Describes the source of an unfinished move to these tables, without its password.
-
-    Release 0.8.0 ignores this key, and drops it when it finishes the move. A new field of `Departure` would crash it.
-    """
+    """Describes the source of an unfinished move to these tables, without its password."""
 
 
 def read(connection: sa.Connection, tables: Tables) -> Marks:

@@ -248,16 +248,6 @@ def test_17_8_the_limit_is_named_as_the_reason(queue):
     assert attention(queue) == {}
 
 
-def test_17_8_a_worker_of_an_earlier_release_needs_attention(queue, engine, clock):
-    queue.note_worker("w", ["default"])
-    clock.advance(10)
-    with engine.begin() as connection:  # As after a rollback, under the same name.
-        connection.execute(sa.text("UPDATE workers SET seen_at = :now"), {"now": clock.now})
-    assert attention(queue) == {}
-    queue.limit("default", running=1)
-    assert attention(queue) == {"limits_ignored": 1}
-
-
 @pytest.mark.slow
 def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, command, clock, monkeypatch):
     def opened(name, **rights):

@@ -41,11 +41,7 @@ from recovery.storage.clock import NOW, NOW_ONCE
 
 OPTIONS: Final = ("kind", "to", "events", "fields", "prompt", "rate", "title")
 BINDING_OPTIONS: Final = ("key", "emit")
-"""The webhook options that an older service must not silently ignore.
-
-Every release ignores unknown options, but stores no deliveries for a webhook of an unknown kind. So if one of these
-options is set, its name is appended to the stored kind, as in `github+key`.
-"""
+"""The webhook options whose names are appended to the stored kind, as in `github+key`."""
 REFUSAL_SECONDS: Final = 259_200.0
 """The retention period for refused deliveries. It is 3 days, which is how long GitHub allows redelivery."""
 REFUSALS_MAX: Final = 1_000

@@ -43,7 +43,7 @@ def awaits_settling(tables: Tables) -> sa.ColumnElement[bool]:
     journal = tables.journal.alias("settlements")
     root = sa.select(inbox.c.root).where(inbox.c.number == tasks.c.number).correlate(tasks).scalar_subquery()
     of_call = (journal.c.number == tasks.c.number, journal.c.subject.in_((RETRY, RESOLVE)))
-    # Releases up to 0.7.0 close a request without closing its calls.
+    # A request may be stored as resolved without an entry for each of its calls.
     of_request = (journal.c.number == root, journal.c.subject == RESOLVE, journal.c.ended_at > tasks.c.ended_at)
     entries = (sa.select(journal.c.number).where(*each).limit(1).scalar_subquery() for each in (of_call, of_request))
     is_unsettled = sa.and_(*(entry.is_(None) for entry in entries))

@@ -4,7 +4,7 @@ During a rolling deploy, old and new workers may declare different schedules. Th
 they keep overwriting, deleting and recreating each other's schedules.
 
 No run is lost, because a schedule that is due sends its task before it is changed. A paused schedule stays paused,
-because its state is backed up in `schedule_states`, a table that earlier releases never touch.
+because its state is backed up in `schedule_states`.
 """
 
 from __future__ import annotations

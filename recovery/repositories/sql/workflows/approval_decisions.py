@@ -59,7 +59,7 @@ class ApprovalSql(Sql):
         question = asked.question
         if question.state != states.DONE:
             return self._end(claim, states.FAILED, f"the question for its approval is {question.state}")
-        if _answer_of(question) != YES:  # An older service stored the refusal without cancelling the task.
+        if _answer_of(question) != YES:  # A refusal may be stored while its task is still open.
             return self._end(claim, states.CANCELLED, _refusal(question.owner), question.owner)
         if (remark := self._invalidity_remark(asked, guard, row.now)) is not None:
             return self._ask(claim, guard, [remark, *self._earlier_run_remarks(row)])

@@ -57,7 +57,7 @@ class EventWaitSql(Sql):
             first = min(events, key=lambda event: event.number)
             return InitialState(states.DONE, result=arrival(first.title, first.payload))
         row = {"task_id": wait.task_id, "number": number}
-        # Rows may already exist if an earlier release purged a wait with the same id, but left its rows behind.
+        # The table may still hold the rows of a purged wait with the same id.
         insert = self.backend.insert_new(self.tables.event_waits, "event_id", "task_id")
         self.execute(insert.values([row | {"event_id": event_id} for event_id in event_ids]))
         return InitialState(states.BLOCKED)
