@@ -400,7 +400,7 @@ def test_11_34_a_worker_that_could_not_ask_does_not_start(open_queue, principal,
 def test_11_34_a_token_must_send_to_the_person(queue, publisher, monkeypatch):
     with pytest.raises(Misconfigured, match="may not send to 'cfo'"):
         publisher.run(approval="cfo")
-    monkeypatch.setattr(publisher.queue.runtime, "check_approvals", lambda people: None)  # As if it had changed since.
+    monkeypatch.setattr(publisher.queue.runtime, "check_may_send", lambda people: None)  # As if it had changed since.
     task_id = sent(queue)
     assert publisher.run(approval="cfo") == ["pending"]
     assert (queue.task(task_id).attempts, queue.questions(), publisher.claims) == (0, [], [])
