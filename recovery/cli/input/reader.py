@@ -6,18 +6,14 @@ Errors identify the line and the field. They never include a value, because it m
 from __future__ import annotations
 
 import json
-import os
 import re
-import stat
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import fields
 from datetime import datetime
 from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from recovery import Envelope, InvalidEnvelope
-from recovery.cli.input.files import open_input, text_chunks
 from recovery.model.encoding.parsing import parser_limit_error
 from recovery.model.messages import generated_id
 from recovery.model.options import replacing_alternatives
@@ -31,7 +27,6 @@ TOKEN_CHARACTERS_MAX: Final = 12
 A syntax error this close to the end of the buffer may only mean that the rest has not arrived yet.
 """
 FIELDS: Final = frozenset(field.name for field in fields(Envelope)) | {"to"}
-SUFFIXES: Final = (".jsonl", ".ndjson")
 EXAMPLE: Final = '{"message_id": "m-1", "payload": {"n": 1}}'
 BETWEEN_MESSAGES: Final = re.compile(r"[\s\ufeff]*")
 REST_OF_LINE: Final = re.compile(r"[ \t]*,?[ \t]*(.?)", re.DOTALL)
@@ -109,13 +104,9 @@ class MessageReader:
             if character == ("]" if self.item else "["):
                 self.item = int(not self.item)
             elif character in "#/`":
-                raise InvalidEnvelope(
-                    "JSON has no comments or Markdown fences. Remove the line. For plain text, use --attach."
-                )
+                raise InvalidEnvelope("JSON has no comments or Markdown fences. Remove the line.")
             elif character != ",":
-                raise InvalidEnvelope(
-                    f"It must be a JSON object with a payload, such as {EXAMPLE}. For plain text, use --attach."
-                )
+                raise InvalidEnvelope(f"It must be a JSON object with a payload, such as {EXAMPLE}.")
             self._at += 1
         return self._at < len(self._text)
 
@@ -193,24 +184,3 @@ def iso_time(text: str, field: str) -> datetime:
     if time.tzinfo is None:
         raise InvalidEnvelope(f"{field} has no time zone. End it with Z for UTC, or with an offset: {example}.")
     return time
-
-
-def is_message_file(name: str) -> bool:
-    """Guess whether an argument of `recovery send` names a file of messages, rather than being text to send.
-
-    The guess is based on the file's name and the start of its contents. The messages are not validated.
-    """
-    try:
-        mode = os.stat(name).st_mode  # noqa: PTH116 - a Path would drop a slash at the end
-    except (OSError, ValueError):
-        return False
-    if not stat.S_ISREG(mode):
-        return not stat.S_ISDIR(mode)  # A pipe cannot be read twice.
-    with open_input(name) as stream:
-        head = next(text_chunks(stream)).strip()
-    has_suffix = name.lower().endswith(SUFFIXES)
-    if re.search(r"""["'](payload|message_id)["']\s*:""", head, re.IGNORECASE):
-        return has_suffix or name.lower().endswith(".json") or head.startswith(("{", "["))
-    with suppress(ValueError, RecursionError):
-        return bool(DECODER.raw_decode(head)[0] == [])  # An empty list counts, but any other JSON is user data.
-    return has_suffix or not head

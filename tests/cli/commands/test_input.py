@@ -20,18 +20,70 @@ def payloads(command):
 
 @on_sqlite
 def test_a_file_of_messages_is_read_and_any_other_argument_is_a_text(command):
-    for name, content in {"a.jsonl": line("a"), "b": line("b"), "data.json": '{"n": 1}', "bad.jsonl": "{x"}.items():
+    for name, content in {"a.jsonl": line("a"), "b": line("b"), "bad.jsonl": "{x"}.items():
         (command.folder / name).write_text(content)
     for arguments in (["a.jsonl"], ["--file", "b"], ["b"], ["-"], ["--text", "a.jsonl"], ["x" * 5000]):
         ran = command.run("send", "--as", "me", *arguments, stdin=line("c"))
         assert (ran.code, ran.err) == (0, "")
-    for name in ("data.json", "missing.jsonl"):
-        assert "is sent as text" in command.run("send", "--as", "me", name).err
+    assert "is sent as text" in command.run("send", "--as", "me", "missing.jsonl").err
+    assert command.run("send", "--as", "me", ".").code == 0
     assert command.run("send", "--as", "me", "bad.jsonl").code == 1
     for arguments in (["--file", "missing"], ["--file", "."], ["a.jsonl", "b"], ["fix", "it"], ["x", "--text", "y"]):
         assert command.run("send", "--as", "me", *arguments).code == 2
-    texts = ["a.jsonl", "x" * 5000, "data.json", "missing.jsonl"]
+    texts = ["a.jsonl", "x" * 5000, "missing.jsonl", "."]
     assert payloads(command) == [{"n": 1}] * 3 + [{"prompt": text} for text in texts]
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        ("orders.csv", b"order,email\r\n7,a@example.com\r\n", "must be a JSON object"),
+        ("orders.txt", "order\temail\r\n".encode("utf-16"), "must be a JSON object"),
+        ("orders.json", b'[{"order": 7}]', "unknown field, 'order'"),
+        ("orders.jsonl", b'{"title": "Refund"}\n', "payload is missing"),
+        ("orders.xls", b"\xd0\xcf\x11\xe0", "not valid UTF-8"),
+        ("notes.md", b"# Notes", "no comments"),
+        ("none.json", b"[]", "has no messages"),
+        ("deploy", b"", "has no messages"),
+    ],
+)
+def test_2_15_a_file_without_messages_is_refused_and_the_advice_works(command, name, content, cause):
+    (command.folder / name).write_bytes(content)
+    ran = command.run("send", "--as", "me", name)
+    assert (ran.code, payloads(command)) == (1, [])
+    for words in (cause, "--text", "--attach"):
+        assert words in " ".join(ran.err.split())
+    assert command.run("send", "--as", "me", "--text", name).code == 0
+    assert payloads(command) == [{"prompt": name}]
+
+
+@on_sqlite
+def test_a_file_name_is_not_taken_for_the_text_of_an_attachment_or_a_continuation(command):
+    (command.folder / "notes").write_text("Fix the cart.")
+    for arguments in (["notes"], ["--attach", "notes"], ["--continue", "fix"]):
+        ran = command.run("send", "--as", "me", "notes", *arguments)
+        assert (ran.code, "--text" in ran.err) == (2, True)
+    assert payloads(command) == []
+
+
+@on_sqlite
+def test_input_that_is_declared_to_be_messages_may_be_empty(command):
+    (command.folder / "none.jsonl").touch()
+    for arguments in (["--file", "none.jsonl"], ["-"], []):
+        ran = command.run("send", "--as", "me", *arguments, stdin="")
+        assert (ran.code, "Nothing was sent" in ran.err) == (0, True)
+
+
+@on_sqlite
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+def test_2_15_the_messages_before_damaged_bytes_are_stored(command, encoding):
+    text = f"{line('a')}\r\n{line('b')}\r\n\udc00{line('c')}"
+    (command.folder / "m").write_bytes(text.encode(encoding, "surrogatepass"))
+    ran = command.run("send", "--as", "me", "m")
+    assert (ran.code, command.counts().received) == (1, 2)
+    assert ran.err.startswith(f"Error: Line 3 was refused. It is not valid {encoding.upper()[:5]}")
+    assert "--attach" not in ran.err
 
 
 @on_sqlite
