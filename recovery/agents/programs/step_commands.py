@@ -18,13 +18,13 @@ can read the same files:
 from __future__ import annotations
 
 import argparse
-import codecs
+import io
 import json
 import os
-import re
 import signal
 import sys
 import time
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -42,8 +42,6 @@ EACH_BYTES_MAX: Final = 256 * 1024 * 1024
 BATCH_MAX: Final = 10_000
 JSON_DEPTH_MAX: Final = 32
 """A copy of the nesting limit in `recovery.model.validation`, which this file cannot import."""
-LINE: Final = re.compile(rb"(?<![^\r\n])[^\S\r\n]*+\S[^\r\n]*")
-"""Matches a non-blank line."""
 REPLAYED: Final = (
     "This command is a step in a script run by `recovery work`. After each wait, the script runs again "
     "from the top, and completed steps print their stored results immediately."
@@ -139,22 +137,14 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
         content = stream.read(EACH_BYTES_MAX + 1)
     if len(content) > EACH_BYTES_MAX:
         raise ValueError(f"--each takes at most {EACH_BYTES_MAX} bytes")
+    text = io.TextIOWrapper(io.BytesIO(content), json.detect_encoding(content))
+    numbered = ((number, line.rstrip().encode()) for number, line in enumerate(text, 1) if not line.isspace())
     try:
-        decoder = codecs.getincrementaldecoder(json.detect_encoding(content))()
-        parts = (content[start : start + 2**20] for start in range(0, len(content), 2**20))
-        content = b"".join([*(decoder.decode(part).encode() for part in parts), decoder.decode(b"", True).encode()])
+        lines = list(islice(numbered, BATCH_MAX + 1))
     except UnicodeError:
         raise ValueError("the --each file is not UTF-8 text") from None
-    lines: list[tuple[int, bytes]] = []
-    number = 1
-    end = 0
-    for line in LINE.finditer(content):
-        if len(lines) == BATCH_MAX:
-            raise ValueError(f"--each takes at most {BATCH_MAX} lines. Split them among several steps")
-        newlines, returns, both = (content.count(ending, end, line.start()) for ending in (b"\n", b"\r", b"\r\n"))
-        number = number + newlines + returns - both
-        end = line.end()
-        lines.append((number, line[0]))
+    if len(lines) > BATCH_MAX:
+        raise ValueError(f"--each takes at most {BATCH_MAX} lines. Split them among several steps")
     return lines
 
 

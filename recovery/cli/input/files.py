@@ -1,4 +1,4 @@
-"""Reads text from files and pipes, with encoding detection and size limits."""
+"""Reads text from files and pipes, with size limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from io import BufferedReader
+from itertools import chain
 from pathlib import Path
 from typing import Final, cast
 
@@ -19,19 +21,14 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 
 STANDARD_INPUT: Final = "-"
 CHUNK_BYTES: Final = 1_048_576
+ENCODING_BYTES: Final = 4
+"""The number of bytes from which `json.detect_encoding` tells UTF-8, UTF-16 and UTF-32 apart."""
 SECRET_BYTES_MAX: Final = 4_096
 BULK_BYTES: Final = 4_096
 """The read size that suggests more input is coming. After such a read, we wait `BULK_SECONDS` for more."""
 BULK_SECONDS: Final = 0.005
 PIPE_SECONDS: Final = 0.2
 """The time that `has_unread_input` waits for data to appear on standard input."""
-BYTE_ORDER_MARKS: Final = {
-    codecs.BOM_UTF32_LE: "utf-32-le",  # This must come first, because it starts with the UTF-16 mark.
-    codecs.BOM_UTF32_BE: "utf-32-be",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-    codecs.BOM_UTF8: "utf-8",
-}
 
 
 def open_input(name: str) -> AbstractContextManager[BufferedReader]:
@@ -45,28 +42,22 @@ def open_input(name: str) -> AbstractContextManager[BufferedReader]:
 
 
 def text_chunks(stream: BufferedReader) -> Iterator[str]:
-    """Decode a byte stream, and yield its text as it arrives. The encoding is detected from the first bytes.
+    """Decode a stream of UTF-8, UTF-16 or UTF-32, and yield its text as it arrives.
 
     If some bytes cannot be decoded, yield the text before them and then raise InvalidEnvelope.
     """
-    data = b""
-    has_ended = False
-    while len(data) < len(codecs.BOM_UTF32) and not has_ended:
-        more = _read_available(stream)
-        data = data + more
-        has_ended = not more
-    mark = next((mark for mark in BYTE_ORDER_MARKS if data.startswith(mark)), b"")
-    encoding = BYTE_ORDER_MARKS.get(mark) or json.detect_encoding(data)
-    decoder = codecs.getincrementaldecoder(encoding)()
-    try:
-        yield decoder.decode(data.removeprefix(mark), has_ended)
-        while not has_ended:
-            data = _read_available(stream)
-            has_ended = not data
-            yield decoder.decode(data, has_ended)
-    except UnicodeDecodeError as error:
-        yield error.object[: error.start].decode(encoding)
-        raise InvalidEnvelope(f"It is not valid {encoding.upper()}. Save it as UTF-8.") from None
+    chunks = iter(partial(_read_available, stream), b"")
+    start = b""
+    while len(start) < ENCODING_BYTES and (data := next(chunks, b"")):
+        start += data
+    decoder = codecs.getincrementaldecoder(json.detect_encoding(start))()
+    for data in chain([start], chunks, [b""]):
+        try:
+            yield decoder.decode(data, final=not data)
+        except UnicodeDecodeError as error:
+            rest_bytes = len(error.object) - error.start
+            yield decoder.decode(data[:-rest_bytes])
+            raise InvalidEnvelope(f"It is not valid {error.encoding.upper()}. Save it as UTF-8.") from None
 
 
 def _read_available(stream: BufferedReader) -> bytes:

@@ -15,7 +15,6 @@ def parsed_json(text: str | bytes, field: str, remedy: str = "") -> Any:
 
     If the text is too deeply nested or has a huge number, the error's `limit` attribute is set.
     """
-    text = text.removeprefix("\ufeff") if isinstance(text, str) else text
     try:
         return json.loads(text, parse_constant=_refuse_constant)
     except json.JSONDecodeError as error:
