@@ -60,7 +60,7 @@ def test_2_4_the_commands(command, value, limit):
     ("text", "cause"),
     [
         ("a = " + "[" * 9_999 + "]" * 9_999, "32 levels"),
-        ("a." * 99_999 + "a = 1", "32 levels"),
+        ("[schedule.a]\npayload." + "a." * 1_999 + "a = 1", "32 levels"),
         ("a = " + "9" * 5_000, "1.8e308"),
         ("[schedule.a]\npayload = " + ("{" + "a." * 99 + "a = ") * 99 + "1" + "}" * 99, "32 levels"),
         ("[a]\r\nqueue =\xa0'a'", "U+00A0 NO-BREAK SPACE"),
