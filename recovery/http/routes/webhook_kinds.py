@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
+import standardwebhooks
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -178,9 +179,7 @@ class FromStandard(Incoming):
     def handshake(self) -> Response | None:
         if not (challenge := self._request.headers.get("webhook-challenge")):
             return None
-        # The standardwebhooks package implements this only from 1.4 on, and applications pin older releases.
-        key = hmac.digest(standard_key(self._secret), b"wev-v1", "sha256")
-        proof = "v1," + base64.b64encode(hmac.digest(key, challenge.encode(), "sha256")).decode()
+        proof = standardwebhooks.Webhook(self._secret).endpoint_verification_response(challenge)
         return Response(status_code=204, headers={"webhook-challenge-response": proof})
 
     async def signed_body(self) -> bytes:
@@ -191,8 +190,7 @@ class FromStandard(Incoming):
             raise self._wrong_signature(f"A delivery needs the headers {names}, or the same with svix-.")
         signed_at = _seconds(self._signing["webhook-timestamp"])
         now = time.time()
-        # `verify` from the standardwebhooks package needs the whole body in memory, and does not check the signature if
-        # the timestamp is out of range.
+        # The standardwebhooks package needs the whole body in memory, so anybody could make us hold 25 MiB per request.
         signature = hmac.new(standard_key(self._secret), f"{self.delivery_id}.{signed_at}.".encode(), "sha256")
         data = await self._read_into(signature)
         expected = b"v1," + base64.b64encode(signature.digest())
