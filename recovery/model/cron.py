@@ -1,6 +1,7 @@
 """Parse cron expressions and compute their firing times in a time zone.
 
-The cronsim library does the parsing. It handles daylight saving time in the same way as Debian's cron.
+The cronsim library does the parsing. It handles daylight saving time in the same way as Debian's cron. This module adds
+what cronsim lacks: shorthands such as `@daily`, ranges that wrap around, and warnings about misleading expressions.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ class Cron:
     """Computes when a cron expression fires in a time zone. Times are seconds since the epoch.
 
     The constructor raises InvalidEnvelope for an invalid expression or zone. Store the `expression` attribute instead
-    of the user's text, because it is normalized so that older releases can parse it.
+    of the user's text, so that `fri-mon` and `5-1` are the same schedule.
     """
 
     time_format = "%H:%M"
