@@ -162,7 +162,7 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 	$(BIN)/recovery bench contention round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
 
 PUBLISHED := --out benchmarks/baselines
-LAST_RELEASE := --earlier 0.10.0
+LAST_RELEASE := --earlier 0.11.0
 
 baselines: setup ## measure all published figures again, also in Docker, in about four hours
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
@@ -190,5 +190,5 @@ wheel: setup ## build the wheel and the source archive into dist/
 	$(BIN)/uv build --quiet --no-cache --no-build-isolation --python $(BIN)/python
 
 clean: ## remove .venv, dist and all caches
-	rm -rf $(VENV) benchmarks/peers/.venv dist build site .cache .*_cache .hypothesis
+	rm -rf $(VENV) dist build site .cache .*_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

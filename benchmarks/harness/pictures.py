@@ -13,7 +13,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure, SubFigure
 
 from . import cpu
-from .measure import DISTANT_WORK, LABELS, ONE_TRANSACTION, STAGES, Point, Sizes, cell, two_digits
+from .measure import DISTANT_WORK, LABELS, ONE_TRANSACTION, STAGES, Point, cell, two_digits
 
 COLOURS = {"SQLite": "#d9762b", "PostgreSQL": "#2f6fb0", "PostgreSQL in a container": "#7fb0dc"}
 STAGE_COLOURS = ("#1f4e79", "#2f6fb0", "#5b8fc4", "#7a3f10", "#b3601f", "#d9762b")
@@ -152,8 +152,7 @@ def _contention(figure: Figure, points: list[Point]) -> None:
     distant = [point for point in points if "round_trip_ms" in point]
     near = [point for point in points if point not in distant]
     # Large batches would dwarf the rest.
-    near = [point for point in near if point.get("worker", "loop") not in LOOPS or point["batch"] == 1] or near
-    distant = [{"added_delay_ms": Sizes.delay_ms} | point for point in distant]  # Older reports do not have it.
+    near = [point for point in near if point["worker"] not in LOOPS or point["batch"] == 1] or near
     rows = [(_distant_row, own) for own in _grouped(distant, "{database} {added_delay_ms}").values()]
     rows += [(_near_row, own) for own in _grouped(near, "{database}").values()]
     heights = [3.8 if draw_row is _distant_row else 2.9 for draw_row, _ in rows]
@@ -217,7 +216,7 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
         shown = [point for point in own if column in point]
         positions = [counts.index(point["workers"]) for point in shown]
         style = "s--" if line.startswith("plain") else "o-"
-        colour = WORKER_COLOURS[own[0].get("worker", "loop").removesuffix(ONE_TRANSACTION)]
+        colour = WORKER_COLOURS[own[0]["worker"].removesuffix(ONE_TRANSACTION)]
         markers: dict[str, Any] = {"markersize": 4}
         if line.endswith(ONE_TRANSACTION):
             markers = {"markersize": 6, "markerfacecolor": "white"}
@@ -233,7 +232,7 @@ def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> No
 
 
 def _contention_line(point: Point) -> str:
-    worker = point.get("worker", "loop")
+    worker = point["worker"]
     if worker == f"TaskRepository{ONE_TRANSACTION}":
         return cell(worker)
     if worker in LOOPS:

@@ -50,7 +50,7 @@ def _results(order_ids: list[int]) -> list[str]:
 
 
 def batch_shop() -> recovery.App:
-    """Return an App for the function that BENCH_FUNCTION names. Earlier releases could not declare it."""
+    """Return an App for the function that BENCH_FUNCTION names."""
     app = recovery.App(session=Session, principal="shop")
     function = {"all": confirm_all, "each": confirm_each}[os.environ["BENCH_FUNCTION"]]
     app.task(queue="orders", name="confirm", max_attempts=5, session=True, batch=100)(function)

@@ -66,7 +66,7 @@ def check_done(queue, tasks):
 
 def work(handler, slots=1, tasks=0, handler_ms=0):
     """`recovery work` with its default settings. It prints its line for each task to a file."""
-    options = ["--handler", f"handlers:{handler}", *(["--slots", str(slots)] if slots > 1 else [])]
+    options = ["--handler", f"handlers:{handler}", "--slots", str(slots)]
     options += ["--as", SENDER] if handler == "request" else []
     variables = {"BENCH_TASKS": str(tasks), "BENCH_HANDLER_MS": str(handler_ms)}
     return Worker("-m", "recovery", "work", *options, **variables)
