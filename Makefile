@@ -169,7 +169,7 @@ baselines: setup ## measure all published figures again, also in Docker, in abou
 	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench senders --sqlite --rounds 3 $(PUBLISHED)
-	$(BIN)/recovery bench contention --sqlite --container --delay-ms 10 --workers 1,8,16,32 --rounds 3 $(PUBLISHED)
+	$(BIN)/recovery bench contention --full --sqlite --container --delay-ms 10 --workers 1,8,16,32 --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)

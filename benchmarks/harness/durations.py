@@ -18,16 +18,18 @@ ROUND_SECONDS = {
 }
 """Roughly how long one round with the usual sizes takes on two cores: on SQLite, and on PostgreSQL."""
 OTHER_SECONDS = (30, 30)
-SECONDS_PER_DELAY_MS = 6
+SMALL_SECONDS = (15, 40)
+"""The same for the small run of `contention`."""
+SHARE_PER_DELAY_MS = 0.02
 
 
 def round_seconds(scenario: str, databases: Sequence[Database], sizes: Sizes) -> float:
     """Estimate one round of a scenario on all databases."""
     if scenario == "steady":
         return 60 * sizes.minutes * len(databases)
-    sqlite, postgresql = ROUND_SECONDS.get(scenario, OTHER_SECONDS)
+    sqlite, postgresql = SMALL_SECONDS if sizes.is_small else ROUND_SECONDS.get(scenario, OTHER_SECONDS)
     if scenario in ("contention", "distant") and not sizes.seconds:
-        postgresql += SECONDS_PER_DELAY_MS * (sizes.delay_ms - Sizes.delay_ms)
+        postgresql += round(postgresql * SHARE_PER_DELAY_MS * (sizes.delay_ms - Sizes.delay_ms))
     scale = sizes.seconds or sizes.tasks / Sizes.tasks
     # About half of the usual time goes into starting processes, however many tasks there are.
     return sum(sqlite if database.is_sqlite else postgresql for database in databases) * (1 + scale) / 2

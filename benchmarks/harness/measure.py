@@ -8,7 +8,7 @@ import textwrap
 import time
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeVar
@@ -68,10 +68,18 @@ class Sizes:
     rate: int | None = None
     holds_snapshot: bool = False
     uses_keep: bool = False
+    is_small: bool = False
+    """Whether this is the small run of `contention`, which leaves out most rows."""
     has_rounds: bool = False
     """Whether `--rounds` was given."""
     round: int = 0
     """Which of the `--rounds` this is."""
+
+    def limited(self, workers_max: int) -> Sizes:
+        """Return these sizes with at most so many loops in all processes together."""
+        threads = min(self.threads, workers_max)
+        processes = (min(count, workers_max // threads) for count in self.processes)
+        return replace(self, threads=threads, processes=tuple(dict.fromkeys(processes)))
 
 
 def say(text: str) -> None:
@@ -98,6 +106,11 @@ def two_digits(value: float) -> str:
     if abs(rounded) >= 10:
         return f"{rounded:,.0f}"
     return f"{value:.1f}" if abs(rounded) >= 1 else f"{value:.2f}"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return the count with its noun, in the singular or the plural."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 class Marked(float):

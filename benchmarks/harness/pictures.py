@@ -160,7 +160,7 @@ def _contention(figure: Figure, points: list[Point]) -> None:
     parts = figure.subfigures(len(rows), squeeze=False, height_ratios=heights, hspace=0.04)[:, 0]
     for part, (draw_row, own) in zip(parts, rows, strict=True):
         draw_row(part, own)
-    if near:
+    if any(_contention_line(point).startswith("plain") for point in near):
         parts[-1].supxlabel(CONTENTION_NOTE, fontsize=9)
 
 
@@ -169,9 +169,12 @@ def _distant_row(part: SubFigure, points: list[Point]) -> None:
     heading = f"{points[0]['database']}, {distance_ms:.0f} ms away, with handlers that wait 20 ms"
     heading += " (both simulated)" if points[0]["added_delay_ms"] else ""
     part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
-    rates, waits, batches = part.subplots(1, 3, width_ratios=(2, 1, 1.1))
     rows = _grouped(points, "{worker}")
-    _batches_panel(batches, rows.pop(DISTANT_WORK, []))
+    if DISTANT_WORK in rows:
+        rates, waits, batches = part.subplots(1, 3, width_ratios=(2, 1, 1.1))
+        _batches_panel(batches, rows.pop(DISTANT_WORK))
+    else:
+        rates, waits = part.subplots(1, 2, width_ratios=(2, 1))
     # Where a loop was measured both ways, show the faster one.
     lines = {
         cell(name).removesuffix(ONE_TRANSACTION): own

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import platform
 import sys
@@ -27,6 +28,7 @@ from .measure import (
     Marked,
     Point,
     cell,
+    counted,
     medians,
     medians_with_spread,
     percentile_ms,
@@ -37,7 +39,8 @@ SYNCS = 50
 GAP = "  "
 CPU_COLUMNS = {"worker_cpu_ms_per_task": "worker_CPU_ms", "cpu_ms_per_task": "total_CPU_ms"}
 CONTENTION = ("contention", "distant")
-"""The scenarios whose reports begin with a summary."""
+"""The scenarios that have a small run, and whose reports begin with a summary."""
+SMALL_RUN = "This is a small run. --full measures every way to claim, with more workers."
 
 
 @dataclass(frozen=True)
@@ -49,11 +52,17 @@ class Section:
     points: list[Point]
     terminal_columns: Sequence[str] = ()
     """The columns that a terminal shows, if not all."""
+    is_small: bool = False
+    """Whether it is part of a small run, for which a terminal shows a chart in place of the summary."""
 
     @property
     def rows(self) -> list[Point]:
         """The medians of the rounds."""
         return (medians_with_spread if "spread_percent" in self.terminal_columns else medians)(self.points)
+
+
+def _measured(sections: Sequence[Section]) -> list[Section]:
+    return [section for section in sections if section.points]
 
 
 def _summary(section: Section) -> tuple[str, list[Point]]:
@@ -69,8 +78,7 @@ def _summary(section: Section) -> tuple[str, list[Point]]:
         if row["workers"] == most:
             line |= {column: row[figure] for figure, column in CPU_COLUMNS.items() if figure in row}
     caption = (
-        f"Tasks per second on {database}, with "
-        f"{'a simulated distance' if rows[0].get('added_delay_ms') else 'no added delay'}. "
+        f"Tasks per second on {database}, with {_distance(rows[0])}. "
         "A claim takes one task, unless the row names a batch. "
         f'Rows with "{ONE_TRANSACTION.strip()}" finish a task and claim the next in one transaction. '
         "CPU times are for one task, with the most workers. The total is the whole machine's, including other programs."
@@ -82,6 +90,27 @@ def _summary_name(row: Point, rows: Sequence[Point]) -> str:
     if row["worker"] == DISTANT_WORK:  # Its batch grows with the number of workers.
         return f"{cell(DISTANT_WORK)}, batch up to {max(other['batch'] for other in rows)}"
     return cell(row["worker"]) + ("" if row["batch"] == 1 else f", batch {row['batch']}")
+
+
+def _chart(section: Section) -> Iterator[str]:
+    """A caption, and a bar for each rate on the first database, grouped by the number of workers."""
+    database = section.points[0]["database"]
+    rows = [_marked(row) for row in section.rows if row["database"] == database]
+    name_width = max(len(_summary_name(row, rows)) for row in rows)
+    rate_width = max(len(cell(row["tasks_per_second"])) for row in rows)
+    fastest = max(row["tasks_per_second"] for row in rows)
+    yield f"Tasks per second on {database}, with {_distance(rows[0])}:"
+    for workers in sorted({row["workers"] for row in rows}):
+        lines = [counted(workers, "worker")]
+        for row in (row for row in rows if row["workers"] == workers):
+            rate = row["tasks_per_second"]
+            label = f"{GAP}{_summary_name(row, rows):{name_width}}{GAP}{cell(rate):>{rate_width}}{GAP}"
+            lines.append(label + "#" * math.ceil((COLUMNS - len(label)) * (rate / fastest)))
+        yield "\n".join(lines)
+
+
+def _distance(row: Point) -> str:
+    return "a simulated distance" if row.get("added_delay_ms") else "no added delay"
 
 
 def _marked(point: Point) -> Point:
@@ -110,12 +139,12 @@ def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion:
     if openings:
         document["other_scenarios"] = {section.name: section.points for section in openings}
     (folder / f"{main.name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    parts = [f"# {title(main.name)}"]
+    parts = [f"# {title(main.name)}", SMALL_RUN if main.is_small else ""]
     if main.name in CONTENTION:
         caption, lines = _summary(sections[0])
         image = picture(folder, main.name, [row for section in sections for row in section.rows])
         parts += [caption, table(lines), conclusion, image]
-        for section in sections:
+        for section in _measured(sections):
             parts += [section.description, table(section.rows)]
         for section in openings if image else ():
             picture(folder, section.name, section.rows)
@@ -156,15 +185,21 @@ def table(points: Sequence[Point]) -> str:
 def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> str:
     """The report for a terminal of 80 columns."""
     parts = [title(sections[-1].name)]
-    if sections[0].name in CONTENTION:
+    if sections[0].is_small:
+        parts.append(SMALL_RUN)
+    elif sections[0].name in CONTENTION:
         caption, lines = _summary(sections[0])
         parts += [_wrapped(caption), *_narrow_tables(lines)]
-    for section in sections:
+    for section in _measured(sections):
         parts += map(_wrapped, section.description.split("\n\n"))
         rows = [_with_columns(_marked(row), section.terminal_columns) for row in section.rows]
         for database in dict.fromkeys(row["database"] for row in rows):
             parts += [f"{database}:", *_narrow_tables([row for row in rows if row["database"] == database])]
-    return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"
+    parts.append(_wrapped(conditions))
+    if sections[0].is_small:
+        parts += _chart(sections[0])
+    parts += map(_wrapped, conclusion.split("\n\n"))
+    return "\n\n".join(filter(None, parts)) + "\n"
 
 
 def _with_columns(point: Point, names: Sequence[str]) -> Point:

@@ -136,7 +136,7 @@ def _pool(count: int, *shared: object) -> ProcessPoolExecutor:
 
 def _start_fork_server() -> None:
     """`multiprocessing` takes no environment for it, so ours is changed while it starts."""
-    forkserver.set_forkserver_preload([__name__])
+    forkserver.set_forkserver_preload([__name__, "psycopg"])  # It skips a module that is not installed.
     before = dict(os.environ)
     os.environ.update(child_environment())
     try:

@@ -17,7 +17,7 @@ from tests.package.environments import ROOT, new_environment, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.long_module]
 in_benchmarks = pytest.mark.release(part="benchmarks")
-CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2, "--workers", 1, "--rounds", 1)
+CONTENTION = ("bench", "contention", "--full", "--tasks", 20, "--processes", 2, "--workers", 2, "--rounds", 1)
 WORKERS_ROW = re.compile(r"^recovery work +2 +10 ", re.MULTILINE)
 
 
@@ -108,9 +108,9 @@ def results(url):
 @pytest.mark.parametrize(
     ("source", "options"),
     [
-        pytest.param(wheel, "--workers 2", id="two workers"),
-        pytest.param(wheel, "", id="all workers", marks=in_benchmarks),
-        pytest.param(git_url_with_bench, "--workers 2", id="from git", marks=in_benchmarks),
+        pytest.param(wheel, "--tasks 20 --workers 2", id="two workers"),
+        pytest.param(wheel, "", id="as written", marks=in_benchmarks),
+        pytest.param(git_url_with_bench, "--tasks 20 --workers 2", id="from git", marks=in_benchmarks),
     ],
 )
 def test_the_three_uses_of_the_readme(installed, backend, empty_url, tmp_path, source, options):
@@ -122,8 +122,9 @@ def test_the_three_uses_of_the_readme(installed, backend, empty_url, tmp_path, s
     assert results(url) == ["Order 7 is confirmed."]
     assert "is ready" in shell(migration.replace("sqlite:///shop.db", f"'{url}'"))
     if backend == "postgresql":
-        printed = shell(f"{contention.strip()} --tasks 20 --processes 2 {options}")
-        assert WORKERS_ROW.search(printed.partition("PostgreSQL in a container:")[2])
+        printed = shell(f"{contention.strip()} {options}")
+        chart_and_verdict = printed.partition("Tasks per second on PostgreSQL in a container")[2]
+        assert re.search(r"TaskRepository .* #+\n\nWith \d+ workers and PostgreSQL", chart_and_verdict)
 
 
 def test_the_readme_on_a_fresh_clone(tmp_path):

@@ -1,10 +1,7 @@
 """More and more processes compete for the tasks of one queue, with no added delay and with handlers that do nothing.
 
-`Queue` and `TaskRepository` are loops over their `claim` and `finish`. The repository runs on an ordinary SQLAlchemy
-engine, with a transaction for each call. `recovery work` is the real worker: its batch is its slots, and each of its
-claims also stores results. The other rows are ways to claim in plain SQL, as in the scenario `strategies`. They skip
-most of what a queue does, so compare them with each other. Rows with "(1 tx)" finish a task and claim the next in one
-transaction. On PostgreSQL, the other plain rows use autocommit.
+`Queue` is a loop over its `claim` and `finish`. `recovery work` is the real worker: its batch is its slots, and each of
+its claims also stores results.
 
 Lock wait is a share of the time in transactions. Empty claims are those that got no task although one was waiting. The
 warm-up is not timed. The run fails if a task was lost or claimed twice.
@@ -22,6 +19,12 @@ from ...harness.workers import LOOP, REPOSITORY, WORK, Plan
 from .competing import compete, round_trips
 from .verdict import conclusion  # noqa: F401 - the report ends with `conclusion`
 
+FULL_DESCRIPTION = """
+`TaskRepository` is the same loop as `Queue` on an ordinary SQLAlchemy engine, with a transaction for each call. The
+other rows are ways to claim in plain SQL, as in the scenario `strategies`. They skip most of what a queue does, so
+compare them with each other. Rows with "(1 tx)" finish a task and claim the next in one transaction. On PostgreSQL, the
+other plain rows use autocommit.
+"""
 OPENING = "distant"
 """The scenario with which the report begins on PostgreSQL."""
 SINGLE_SCALE = 0.25
@@ -41,14 +44,11 @@ TERMINAL_COLUMNS = (
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
-    """Measure every batch size, every number of slots and every strategy with every number of processes."""
-    rows = [(LOOP, batch, SINGLE_SCALE if batch == 1 else BATCH_SCALE) for batch in sizes.batches]
-    rows += [(WORK, slots, min(slots, 2)) for slots in sizes.slots]
-    rows += [(strategy, 1, SINGLE_SCALE) for strategy in strategies_of(database)]
-    rows += [(REPOSITORY, batch, scale) for worker, batch, scale in rows if worker == LOOP]
-    if 1 in sizes.batches:
-        rows += [(worker + ONE_TRANSACTION, 1, SINGLE_SCALE) for worker in (strategies_of(database)[0], REPOSITORY)]
-    for name, batch, scale in rows:
+    """Measure every row with every number of processes. A small run on PostgreSQL has only its opening."""
+    if sizes.is_small and not database.is_sqlite:
+        return
+    say(f"{database.name}, with no added delay:")
+    for name, batch, scale in _rows(database, sizes):
         worker = name.removesuffix(ONE_TRANSACTION)
         kind = WORK if worker == WORK else LOOP
         strategy = worker if worker in strategies_of(database) else None
@@ -64,5 +64,18 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         for processes in sizes.processes:
             figures = compete(database, kind, replace(plan, processes=processes), tasks, sizes.seconds) | counted
             workers, rate = processes * plan.threads, figures["tasks_per_second"]
-            say(f"{database.name}, {workers} x {cell(name)}, batch {batch}: {rate:,.0f} tasks/s")
+            say(f"  {workers} x {cell(name)}, batch {batch}: {rate:,.0f} tasks/s")
             yield {"database": database.name, "worker": name, "workers": workers, "batch": batch, **figures}
+
+
+def _rows(database: Database, sizes: Sizes) -> list[tuple[str, int, float]]:
+    """Return the name of each row, its batch size, and its multiple of `--tasks`."""
+    rows = [(LOOP, batch, SINGLE_SCALE if batch == 1 else BATCH_SCALE) for batch in sizes.batches]
+    rows += [(WORK, slots, min(slots, 2)) for slots in sizes.slots]
+    if sizes.is_small:
+        return rows
+    rows += [(strategy, 1, SINGLE_SCALE) for strategy in strategies_of(database)]
+    rows += [(REPOSITORY, batch, scale) for worker, batch, scale in rows if worker == LOOP]
+    if 1 in sizes.batches:
+        rows += [(worker + ONE_TRANSACTION, 1, SINGLE_SCALE) for worker in (strategies_of(database)[0], REPOSITORY)]
+    return rows

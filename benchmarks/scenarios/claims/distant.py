@@ -3,11 +3,9 @@
 The distance and the work are simulated: a proxy holds back each round trip (--delay-ms), and each handler waits 20 ms.
 "Round trip" is the time that `SELECT 1` really took through the proxy during the run.
 
-A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another.
-`TaskRepository` does the same on an ordinary SQLAlchemy engine. Rows with "(1 tx)" finish a task and claim the next in
-one transaction. The chart and the verdict compare those three. `recovery work` is not comparable with them: it has a
-slot for each worker, in up to 4 processes, and each process claims a batch for all its free slots at once. "Spread" is
-the gap between the fastest and the slowest round.
+A plain worker is a thread that claims one task, waits, and finishes it. `TaskRepository` does the same on an ordinary
+SQLAlchemy engine. The chart and the verdict compare the three rows with "(1 tx)", which finish a task and claim the
+next in one transaction. "Spread" is the gap between the fastest and the slowest round.
 """
 
 from __future__ import annotations
@@ -22,6 +20,11 @@ from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
 from .competing import started, warm_up
 
+FULL_DESCRIPTION = """
+The other loops claim a task in one transaction, and finish it in another. `recovery work` is not comparable with the
+loops: it has a slot for each worker, in up to 4 processes, and each process claims a batch for all its free slots at
+once.
+"""
 SKIPPING = f"plain SKIP LOCKED{ONE_TRANSACTION}"
 WAITING = f"plain FOR UPDATE{ONE_TRANSACTION}"
 REAL = DISTANT_WORK
@@ -37,6 +40,8 @@ PLAIN_ROUND_TRIPS = 6
 TASKS_PER_WORKER = 24
 """With the usual `--tasks`. With fewer, the first and the last claims would weigh too much."""
 PROCESSES_MAX = 4
+SMALL_PROCESSES_MAX = 2
+"""In a small run. Each process has to warm up, which takes longer than the measurement."""
 CONNECTIONS_PER_PROCESS = 4
 TERMINAL_COLUMNS = (
     "worker",
@@ -54,8 +59,9 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     if database.is_sqlite:
         return
     most = max(sizes.workers)
-    connections = max(most, CONNECTIONS_PER_PROCESS * min(most, PROCESSES_MAX))
+    connections = max(most, CONNECTIONS_PER_PROCESS * min(most, _processes_max(sizes)))
     server.require_connections(database, connections, "Ask for fewer with --workers, or use --embedded.")
+    say(f"{database.name}, with {sizes.delay_ms} ms added to each round trip:")
     measured: list[Point] = []
 
     def worker_counts() -> Iterator[int]:
@@ -68,7 +74,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 
     for turn, workers in enumerate(worker_counts(), sizes.round):
         is_repeat = any(point["workers"] == workers for point in measured)
-        rows = JUDGED if is_repeat else ROWS
+        rows = JUDGED if is_repeat or sizes.is_small else ROWS
         # The order changes, so that a machine that slows down favours no row.
         names = rows[:: -1 if turn % 2 else 1]
         points = {name: _measure(database, name, workers, sizes) for name in names}
@@ -83,8 +89,12 @@ def judged_count(points: Sequence[Point]) -> int:
     return max(counts - limited - {1} or counts)
 
 
+def _processes_max(sizes: Sizes) -> int:
+    return min(SMALL_PROCESSES_MAX if sizes.is_small else PROCESSES_MAX, max(sizes.processes))
+
+
 def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point:
-    processes = max(count for count in range(1, PROCESSES_MAX + 1) if workers % count == 0)
+    processes = max(count for count in range(1, _processes_max(sizes) + 1) if workers % count == 0)
     plan = Plan(
         processes, 1, payload_bytes=sizes.payload_bytes, handler="wait", combines=name.endswith(ONE_TRANSACTION)
     )
@@ -104,7 +114,7 @@ def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point
         relay.delay_seconds = sizes.delay_ms / 1000
         with server.lock_waits(tables) as waits, server.round_trip_time(relay.url) as trips:
             figures = competitors.run(_task_count(plan, workers, sizes))
-    say(f"{database.name}, distant, {workers} x {cell(name)}: {figures['tasks_per_second']:,.0f} tasks/s")
+    say(f"  {workers} x {cell(name)}: {figures['tasks_per_second']:,.0f} tasks/s")
     row = {"database": database.name, "worker": name, "workers": workers, "processes": processes, "batch": plan.batch}
     return row | {"added_delay_ms": sizes.delay_ms} | figures | waits | trips
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from statistics import median
 
 from ...harness import cpu
-from ...harness.measure import ROUNDS_MIN, Point, medians, spread, two_digits
+from ...harness.measure import ROUNDS_MIN, Point, counted, medians, spread, two_digits
 from ...harness.workers import WORK
 from .distant import COMBINING, JUDGED, ROWS, SKIPPING, WAITING, judged_count
 
@@ -27,7 +27,7 @@ def _judge_distant(points: Sequence[Point]) -> str:
     skipping = _rates(crowded, worker=SKIPPING)
     distance_ms = median(point["round_trip_ms"] for point in crowded)
     return (
-        f"With {_counted(most, 'worker')} and {points[0]['database']} {two_digits(distance_ms)} ms away, SKIP LOCKED "
+        f"With {counted(most, 'worker')} and {points[0]['database']} {two_digits(distance_ms)} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
         f"`TaskRepository` {_compare(_rates(crowded, worker=COMBINING), skipping, 'plain SKIP LOCKED')}. "
         f"{_cpu_warning(points, 'Stop other programs, raise --delay-ms or lower --workers')}{NOTHING_LOST}."
@@ -45,7 +45,7 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
         speed = _compare(rates, _rates(real, workers=fewest), f"with {fewest}")
     waiting_percent = median(point["lock_wait_percent"] for point in real if point["workers"] == most)
     return (
-        f"With {_counted(most, 'worker')} on SQLite, `recovery work` {speed}. "
+        f"With {counted(most, 'worker')} on SQLite, `recovery work` {speed}. "
         f"SQLite has one write lock, and waiting for it took {waiting_percent:.0f}% of the time in transactions. "
         f"{_cpu_warning(points, 'Stop other programs, or lower --processes')}{NOTHING_LOST}."
     )
@@ -83,7 +83,3 @@ def _compare(rates: Sequence[float], other_rates: Sequence[float], other: str) -
 
 def _rates(points: Sequence[Point], **wanted: object) -> list[float]:
     return [point["tasks_per_second"] for point in points if wanted.items() <= point.items()]
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
