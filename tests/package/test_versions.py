@@ -88,7 +88,7 @@ TOOLS += ("aiosqlite", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psy
 
 
 def test_every_extra_has_a_test_with_its_newest_library():
-    assert TESTS_OF_EXTRAS.keys() == EXTRAS.keys() - {"all", "cli"}
+    assert TESTS_OF_EXTRAS.keys() == EXTRAS.keys() - {"all"}
 
 
 @pytest.mark.parametrize(
