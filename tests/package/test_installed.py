@@ -5,14 +5,15 @@ import os
 import re
 import shutil
 import sys
+import tomllib
 from functools import cache, partial
 
 import pytest
 import uv
 
-from recovery import Queue, Receiver
+from recovery import Queue, Receiver, migrate
 from tests.docs.doc_blocks import BLOCK
-from tests.migrations.engines import ASYNC_ENGINES, each
+from tests.migrations.engines import ASYNC_ENGINES, each, table_names
 from tests.package.environments import ROOT, new_environment, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.long_module]
@@ -91,6 +92,41 @@ def test_the_async_example_of_the_repositories(installed, empty_url, tmp_path, d
     url = driver + empty_url[empty_url.index(":") :]
     assert run(python, "-c", example, cwd=tmp_path, DATABASE_URL=url) == "Sending the mail for order 7\n"
     assert results(empty_url) == ["sent"]
+
+
+FLASK_SHOP = """
+import os
+
+from flask import Flask
+from flask_migrate import Migrate
+from flask_sqlalchemy import SQLAlchemy
+
+app = Flask(__name__)
+app.config["SQLALCHEMY_DATABASE_URI"] = os.environ["DATABASE_URL"]
+db = SQLAlchemy(app)
+Migrate(app, db)
+db.Table("orders", db.Column("id", db.Integer, primary_key=True))
+"""
+
+
+def oldest_alembic():
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    return next(name.replace(">=", "==") for name in dependencies if name.startswith("alembic"))
+
+
+@pytest.mark.parametrize("alembic", [oldest_alembic(), "alembic"], ids=["oldest", "newest"])
+def test_9_13_flask_migrate_as_it_comes_keeps_the_queues(empty_url, tmp_path, alembic):
+    """The application neither imports recovery nor changes its `env.py`."""
+    requirements = (wheel(tmp_path).replace("[bench]", "[postgres]"), alembic, "flask-migrate")
+    programs = new_environment(tmp_path / "venv", sys.executable, *requirements)
+    url = empty_url.replace("postgresql://", "postgresql+psycopg://")
+    for prefix in ("", "mail_"):
+        migrate(url, table_prefix=prefix)
+    before = table_names(url)
+    (tmp_path / "app.py").write_text(FLASK_SHOP)
+    for command in ("init", "migrate", "upgrade", "check"):
+        run(programs / "flask", "db", command, cwd=tmp_path, DATABASE_URL=url)
+    assert set(table_names(url)) == {*before, "orders", "alembic_version"}
 
 
 def readme_uses(folder):

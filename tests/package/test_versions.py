@@ -22,6 +22,7 @@ CORE = (
 ALEMBIC = (
     "tests/migrations/autogenerate/test_autogenerate.py",
     "tests/migrations/autogenerate/test_alembic_internals.py",
+    "tests/migrations/autogenerate/test_plugin.py",
     "tests/migrations/test_own_engines.py",
     "tests/migrations/test_upgrades_under_load.py",
 )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from recovery.errors import Misconfigured
 
 if TYPE_CHECKING:
+    from alembic.autogenerate.api import AutogenContext
     from alembic.runtime.migration import MigrationContext, RevisionStep
     from alembic.script import Script, ScriptDirectory
 
@@ -36,6 +37,12 @@ def is_connected(migration: MigrationContext) -> bool:
 def options_of(migration: MigrationContext) -> dict[str, Any]:
     """Return the arguments of `context.configure(…)`. Autogenerate sees changes to them."""
     return migration.opts
+
+
+def add_filters(comparison: AutogenContext, for_names: Callable[..., bool], for_objects: Callable[..., bool]) -> None:
+    """Add filters to a running comparison. They get what the application's `include_name` and `include_object` pass."""
+    comparison._name_filters.append(for_names)
+    comparison._object_filters.append(for_objects)
 
 
 def is_offline(migration: MigrationContext) -> bool:

@@ -1,4 +1,4 @@
-"""Helpers for the Alembic `env.py` of an application that keeps its own tables in the queue's database."""
+"""Hide the queue's tables from an application's Alembic autogenerate, and let it write the calls that upgrade them."""
 
 from __future__ import annotations
 
@@ -12,21 +12,27 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.storage import backends
+from recovery.storage.backends.postgresql.migrations import shadowed_names
 from recovery.storage.callers.execution_options import without_schema_map
 from recovery.storage.database import is_unreadable, stored_revision, warn_of_lost_revision
-from recovery.storage.log import logger, warn_once
+from recovery.storage.log import warn_once
 from recovery.storage.migrate import tables_for
-from recovery.storage.schema import VERSION, Tables
+from recovery.storage.schema import PREFIX, VERSION, Tables
 from recovery.storage.settings import Settings
 from recovery.storage.upgrades import alembic_internals, first_release
 from recovery.storage.upgrades.downgrade_checks import BASE
 
 if TYPE_CHECKING:
+    from alembic.autogenerate.api import AutogenContext
     from alembic.runtime.migration import MigrationContext
 
 NEWER_TABLES: Final = (
-    "Warning: The recovery tables are at revision %s, from a newer release. Autogenerate may propose to drop those "
-    "that this release does not know. Remove such lines from the new script, or upgrade recovery."
+    "Autogenerate would drop the table {name}, which may be recovery's: its tables are at revision {revision}, from a "
+    "newer release. Upgrade recovery, and try again."
+)
+SAME_NAME: Final = (
+    "Your table {name} has a name that recovery needs. Rename it, or give recovery a table_prefix or, on PostgreSQL, a "
+    "schema."
 )
 IncludeName = Callable[[str | None, Any, Any], bool]
 
@@ -37,10 +43,45 @@ NO_DOWNGRADE: Final = (
 )
 
 
+def hide_queue(comparison: AutogenContext, prefix: str, schema: str | None) -> None:
+    """Leave one queue's tables out of a running comparison. The plug-in `recovery_alembic` calls this.
+
+    `schema` is None for the tables on the search path. The comparison raises Misconfigured if a model needs the name of
+    one of the tables, or if it would drop a table that a newer release may have added.
+    """
+    if not PREFIX.match(prefix):
+        return
+    connection = comparison.connection
+    assert connection is not None
+    tables = Tables(prefix)
+    names = _own_names(connection, tables, schema)
+    revision = _readable_revision(connection, tables, schema)
+    default = comparison.dialect.default_schema_name
+
+    def is_included_name(name: str | None, type_: str, parent_names: Any) -> bool:
+        return not (type_ == "table" and name in names and parent_names["schema_name"] == schema)
+
+    def is_included_object(table: Any, name: str, type_: str, is_dropped: bool, _compared_to: object) -> bool:
+        if type_ != "table" or (table.schema or default) != (schema or default):
+            return True
+        if name in names:
+            # A model may map or reflect the queue's table. One with other columns was meant to be a table of its own.
+            if not {column.name for column in table.columns} <= _column_names(comparison.inspector, name, schema):
+                raise Misconfigured(SAME_NAME.format(name=name))
+            return False
+        if is_dropped and revision > VERSION and name.startswith(prefix):
+            raise Misconfigured(NEWER_TABLES.format(name=name, revision=revision))
+        return True
+
+    alembic_internals.add_filters(comparison, is_included_name, is_included_object)
+
+
 def alembic_filter(
     *table_prefixes: str, schema: str | None = None, include_name: IncludeName | None = None
 ) -> IncludeName:
-    """Hide recovery's tables from your Alembic, whose autogenerate would otherwise drop them.
+    """Return an `include_name` function that hides recovery's tables from your Alembic.
+
+    You need it only if you have turned off the plug-in `alembic.autogenerate.recovery`, which does the same.
 
     In `env.py`, write `context.configure(…, include_name=recovery.alembic_filter())`. Pass each `table_prefix` that you
     use. If you already have an `include_name` function, pass it here, and it is applied to all other names.
@@ -64,7 +105,7 @@ def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -
     `alembic check` then fails if the tables are missing or out of date, or if none of your revisions upgrades them to
     this release. In these cases, `--autogenerate` writes calls to `alembic_upgrade` and `alembic_downgrade`.
 
-    You do not need `alembic_filter` as well. Your own `include_name` and `process_revision_directives` keep working.
+    Your own `include_name` and `process_revision_directives` keep working.
     """
     migration = _running_context()
     if migration is None:
@@ -155,33 +196,43 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
     for metadata in (target,) if isinstance(target, sa.MetaData) else target:
         for table in metadata.tables.values():
             if table.name in tables.names() and (table.schema or default) == (tables.schema or default):
-                raise Misconfigured(
-                    f"Your table {table.name} has a name that recovery needs. Give recovery a table_prefix or, on "
-                    "PostgreSQL, a schema."
-                )
+                raise Misconfigured(SAME_NAME.format(name=table.name))
 
 
 def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     """Return whether a table belongs to recovery rather than to the application."""
-    is_former = name in [tables.prefix + former for former in first_release.DROPPED]
-    if name not in tables.names() and not is_former:
-        return False
     migration = _running_context()
     if migration is None or migration.bind is None:
-        return not is_former and schema in (None, tables.schema)
-    # A table with one of recovery's names belongs to the application if its schema has no version table.
-    if not sa.inspect(migration.bind).has_table(tables.version.name, schema):
+        return name in tables.names() and schema in (None, tables.schema)
+    if name not in (*tables.names(), *_former_names(tables)):
         return False
-    if name == tables.version.name:
-        _warn_if_newer(migration.bind, tables.version.name, schema)
-    return not is_former or first_release.has_tables(migration.bind, tables.prefix)
+    # A table with one of recovery's names belongs to the application if its schema has no version table.
+    has_queue = sa.inspect(migration.bind).has_table(tables.version.name, schema)
+    return has_queue and name in _own_names(migration.bind, tables, schema)
 
 
-def _warn_if_newer(connection: sa.Connection, version_table: str, schema: str | None) -> None:
-    table = sa.Table(version_table, sa.MetaData(), sa.Column("version_num", sa.Text), schema=schema)
+def _own_names(connection: sa.Connection, tables: Tables, schema: str | None) -> set[str]:
+    """Return the names that belong to a queue whose version table is in `schema`, or else on the search path."""
+    names = set(tables.names())
+    if first_release.has_tables(connection, tables.prefix, schema):
+        names.update(_former_names(tables))
+    return names if schema else names - shadowed_names(connection, tables)
+
+
+def _former_names(tables: Tables) -> list[str]:
+    return [tables.prefix + name for name in first_release.DROPPED]
+
+
+def _column_names(inspector: sa.Inspector, table: str, schema: str | None) -> set[str]:
+    columns = inspector.get_columns(table, schema) if inspector.has_table(table, schema) else []
+    return {column["name"] for column in columns}
+
+
+def _readable_revision(connection: sa.Connection, tables: Tables, schema: str | None) -> str:
+    """Return the revision of the queue in a schema, or "" if it is missing or the role may not read it."""
+    version = sa.Table(tables.version.name, sa.MetaData(), sa.Column("version_num", sa.Text), schema=schema)
     with without_schema_map(connection):
-        if not is_unreadable(connection, table) and (revision := connection.scalar(sa.select(table)) or "") > VERSION:
-            logger.warning(NEWER_TABLES, revision)
+        return "" if is_unreadable(connection, version) else connection.scalar(sa.select(version)) or ""
 
 
 def _running_context() -> MigrationContext | None:

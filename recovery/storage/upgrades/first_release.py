@@ -104,13 +104,13 @@ AFTER: Final = {
 }
 
 
-def has_tables(connection: sa.Connection, prefix: str) -> bool:
+def has_tables(connection: sa.Connection, prefix: str, schema: str | None = None) -> bool:
     """Return whether the database has the tables of the first release."""
     # Inspect the columns, because the stored revision is ambiguous: that release had its own revision 0001.
     inspector = sa.inspect(connection)
-    if not all(inspector.has_table(prefix + name) for name in ("recovery_version", "inbox")):
+    if not all(inspector.has_table(prefix + name, schema) for name in ("recovery_version", "inbox")):
         return False
-    return "principal" in {column["name"] for column in inspector.get_columns(f"{prefix}inbox")}
+    return "principal" in {column["name"] for column in inspector.get_columns(f"{prefix}inbox", schema)}
 
 
 def convert(

@@ -8,6 +8,7 @@ from argparse import Namespace
 import pytest
 import sqlalchemy as sa
 from alembic import command, context
+from alembic.autogenerate.api import AutogenContext
 from alembic.runtime.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from alembic.util import CommandError
@@ -18,7 +19,7 @@ from tests.migrations.autogenerate.alembic_project import Application
 from tests.plugins.commands import ROOT
 
 SECTION = (ROOT / "CONTRIBUTING.md").read_text().partition("## Private Alembic")[2].partition("\n## ")[0]
-INTERNAL = re.compile(r"\.(opts|impl|as_sql|cmd_opts|command_args|revision_map|migration_fn)\b")
+INTERNAL = re.compile(r"\.(opts|impl|as_sql|cmd_opts|command_args|revision_map|migration_fn|_name_filters)\b")
 
 
 @pytest.fixture
@@ -54,6 +55,14 @@ def test_options(application):
     sa.Table("orders", sa.MetaData(), sa.Column("id", sa.Integer)).create(application.config.attributes["engine"])
     observe(application, lambda migration: internals.options_of(migration).update(include_name=lambda *_: False))
     application.check()
+
+
+def test_filters():
+    comparison = AutogenContext(MigrationContext.configure(dialect_name="sqlite"))
+    internals.add_filters(comparison, lambda name, *_: name == "orders", lambda _table, name, *_: name == "users")
+    names = ("orders", "users")
+    assert [comparison.run_name_filters(name, "table", {}) for name in names] == [True, False]
+    assert [comparison.run_object_filters(None, name, "table", True, None) for name in names] == [False, True]
 
 
 def test_command_name(application):

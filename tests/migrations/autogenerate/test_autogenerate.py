@@ -31,13 +31,14 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 # If the application has no table of its own, Alembic reflects all tables, whatever the filter says.
 pytestmark = pytest.mark.filterwarnings("ignore:Skipped unsupported reflection of expression-based index")
 CREATE_ORDERS = 'op.create_table("orders", sa.Column("id", sa.Integer))'
+WITHOUT_PLUGIN = {"autogenerate_plugins": ["alembic.autogenerate.*", "~alembic.autogenerate.recovery"]}
 
 
 @pytest.mark.slow
 def test_autogenerate_sees_only_the_applications_tables(engine, database_url):
     def dropped(include_name):
         with engine.connect() as connection:
-            context = MigrationContext.configure(connection, opts={"include_name": include_name})
+            context = MigrationContext.configure(connection, opts={"include_name": include_name, **WITHOUT_PLUGIN})
             return sorted((change, table.name) for change, table in compare_metadata(context, sa.MetaData()))
 
     with engine.begin() as connection:
@@ -57,12 +58,12 @@ def test_9_13_the_filter_with_include_schemas(empty_url, tmp_path):
     migrate(empty_url, schema="jobs")
     samples.run_script(empty_url, "CREATE TABLE tasks (); CREATE SCHEMA mail; CREATE TABLE mail.inbox ()")
     engine = plain_engine(empty_url)
-    application = Application(tmp_path, engine, include_schemas=True, include_name=alembic_filter())
+    application = Application(tmp_path, engine, include_schemas=True, include_name=alembic_filter(), **WITHOUT_PLUGIN)
     sa.Table("tasks", application.metadata)
     sa.Table("inbox", application.metadata, schema="mail")
     application.check()
     with engine.connect() as connection:
-        options = {"include_schemas": True, "include_name": alembic_filter(schema="jobs")}
+        options = {"include_schemas": True, "include_name": alembic_filter(schema="jobs"), **WITHOUT_PLUGIN}
         changes = compare_metadata(MigrationContext.configure(connection, opts=options), sa.MetaData())
     assert "jobs" not in {table.schema for _, table in changes}
 
@@ -125,7 +126,7 @@ def test_9_13_sql_creates_the_schema_and_goes_on_outside_of_it(empty_url, tmp_pa
 @pytest.mark.parametrize("release", samples.OLDEST)
 def test_9_13_the_tables_of_a_release_join_the_history(empty_url, tmp_path, release):
     told = samples.load(release, empty_url)
-    application = Application(tmp_path, plain_engine(empty_url), alembic_autogenerate)
+    application = Application(tmp_path, plain_engine(empty_url), alembic_autogenerate, **WITHOUT_PLUGIN)
     assert "drop_" not in application.autogenerate().read_text()
     application.upgrade()
     with opened(empty_url) as queue:
@@ -339,13 +340,6 @@ def test_9_13_an_old_revision_can_send_to_tables_of_the_same_run(empty_url, tmp_
 
 
 @pytest.mark.slow
-def test_9_13_autogenerate_warns_of_newer_tables(database_url, tmp_path, caplog):
-    samples.run_script(database_url, "UPDATE recovery_version SET version_num = '9999'")
-    Application(tmp_path, plain_engine(database_url), alembic_autogenerate).autogenerate()
-    assert caplog.text.count("may propose to drop") == 1
-
-
-@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("helper", ["filter", "autogenerate"])
 def test_9_13_the_helpers_ignore_a_schema_translate_map(empty_url, tmp_path, helper):
@@ -368,20 +362,3 @@ def test_9_13_autogenerate_finds_a_tenants_tables_through_the_map(empty_url, tmp
     application.write(f'recovery.alembic_upgrade("{VERSION}", schema=op.get_context().version_table_schema)')
     application.upgrade()
     application.check()
-
-
-@pytest.mark.parametrize(("prefix", "argument"), [("", ""), ("jobs_", '"jobs_"')])
-def test_9_1_migrate_warns_once_if_the_applications_alembic_would_drop_its_tables(
-    empty_url, tmp_path, caplog, prefix, argument
-):
-    migrate(empty_url, table_prefix="before_")
-    engine = plain_engine(empty_url)
-    application = Application(tmp_path, engine, lambda: migrate(empty_url, table_prefix="in_env_"))
-    with engine.begin() as connection:
-        connection.exec_driver_sql("CREATE TABLE alembic_version (version_num varchar(32))")
-    command.upgrade(application.config, "head")
-    assert "in_env_tasks" in table_names(empty_url)
-    assert "alembic_filter" not in caplog.text
-    for _ in range(2):
-        migrate(empty_url, table_prefix=prefix)
-    assert caplog.text.count(f"include_name=recovery.alembic_filter({argument})") == 1
