@@ -128,6 +128,8 @@ def run(
     if migration.dialect.name == "postgresql":
         if start is None:
             _create_schema(migration, connection, tables)
+            if connection is not None:
+                postgresql_migrations.refuse_second_set(connection, tables)
         else:
             _lock(migration, _upgrade_locks(scripts, tables, start, target))
         if connection is not None:
