@@ -292,7 +292,7 @@ def work(command, url, tmp_path):
     """Runs a worker without --url or RECOVERY_URL. The default database exists, and is empty."""
     (tmp_path / "recovery").mkdir()
     migrate(f"sqlite:///{tmp_path}/recovery/recovery.db")
-    command.environment |= {"RECOVERY_URL": "", "XDG_DATA_HOME": str(tmp_path), "SHOP_URL": url}
+    command.environment |= {"RECOVERY_URL": None, "XDG_DATA_HOME": str(tmp_path), "SHOP_URL": url}
 
     def run(options, *flags, session=False, attempts=3, start=command.run, **environment):
         (command.folder / "shop.py").write_text(SHOP.format(options=options, session=session, attempts=attempts))

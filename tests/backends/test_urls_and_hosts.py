@@ -6,11 +6,19 @@ from urllib.parse import quote
 import pytest
 import sqlalchemy as sa
 
-from recovery import Misconfigured, Queue, ReadOnly, StatementFailed, open_engine
+from recovery import App, Misconfigured, Queue, ReadOnly, StatementFailed, migrate, open_engine
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.queues import AUTH, envelope
 from tests.privacy.leaks import Secrets, shown
+
+SHOP = """
+import recovery
+app = recovery.App(url={url!r})
+homeless = recovery.App()
+for each in (app, homeless):
+    each.task(lambda: None, name="export")
+"""
 
 
 @only_sqlite
@@ -61,9 +69,43 @@ def test_9_10_a_database_with_white_space_in_its_name_is_not_left_in_silence(tmp
 
 
 @only_sqlite
-def test_9_10_an_empty_url_is_the_default_with_a_warning(command, tmp_path, caplog):
-    assert command.run("migrate", RECOVERY_URL="\r", XDG_DATA_HOME=str(tmp_path)).code == 0
-    assert f"RECOVERY_URL is empty, so sqlite:///{tmp_path}/recovery/recovery.db is used" in caplog.text
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["migrate"],
+        ["status"],
+        ["mcp"],
+        ["up"],
+        ["work", "--handler", "json:dumps", "--drain"],
+        ["migrate", "--app", "shop:homeless"],
+        ["work", "--app", "shop:homeless", "--drain"],
+    ],
+    ids=" ".join,
+)
+@pytest.mark.slow
+def test_9_10_an_empty_variable_never_leads_to_the_default_file(command, tmp_path, words):
+    (command.folder / "shop.py").write_text(SHOP.format(url=command.url))
+    ran = command.run(*words, RECOVERY_URL="\r", XDG_DATA_HOME=str(tmp_path / "data"))
+    assert (ran.code, "RECOVERY_URL is empty" in ran.err, (tmp_path / "data").exists()) == (2, True, False)
+
+
+@only_sqlite
+@pytest.mark.slow
+@pytest.mark.parametrize("words", [["status"], ["work", "--drain"]], ids=" ".join)
+def test_9_10_an_empty_variable_is_harmless_beside_an_app_with_a_database(command, words):
+    (command.folder / "shop.py").write_text(SHOP.format(url=command.url))
+    assert command.run(*words, "--app", "shop:app", RECOVERY_URL="").code == 0
+
+
+@pytest.mark.parametrize("call", [Queue.open, migrate, lambda url: App(url=url)], ids=["open", "migrate", "App"])
+def test_9_10_an_empty_url_never_leads_to_the_default_file(monkeypatch, call):
+    monkeypatch.delenv("RECOVERY_URL", raising=False)
+    with pytest.raises(Misconfigured, match="The URL is empty"):
+        call(" ")
+
+
+@only_sqlite
+def test_9_10_an_empty_url_is_the_variable_with_a_warning(command, caplog):
     assert command.run("status", "--url", "").code == 0
     assert f"The URL is empty, so {command.url} is used" in caplog.text
 

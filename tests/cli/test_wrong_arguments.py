@@ -66,7 +66,7 @@ def test_a_wrong_argument_gets_a_sentence(command, share):
 
 @on_sqlite
 def test_a_home_that_cannot_be_written(command):
-    ran = command.run("migrate", RECOVERY_URL="", XDG_DATA_HOME="", HOME=str(command.folder / "work_of.py"))
+    ran = command.run("migrate", RECOVERY_URL=None, XDG_DATA_HOME="", HOME=str(command.folder / "work_of.py"))
     assert ran.code == 2
     assert "XDG_DATA_HOME" in ran.err
 

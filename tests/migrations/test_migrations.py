@@ -101,6 +101,8 @@ def checkout(tmp_path):
     def run_alembic(*arguments, ini="", **environment):
         (tmp_path / "alembic.ini").write_text((ROOT / "alembic.ini").read_text() + ini)
         environment = {**os.environ, "RECOVERY_URL": "", DATA_VARIABLE: str(tmp_path), **environment}
+        if not environment["RECOVERY_URL"]:
+            del environment["RECOVERY_URL"]
         command = [sys.executable, "-m", "alembic", *arguments]
         return subprocess.run(command, cwd=tmp_path, env=environment, check=False, capture_output=True, text=True)
 

@@ -27,7 +27,7 @@ def work(command, tmp_path):
     """Runs a worker whose module sets variables as `load_dotenv()` does. The default database exists."""
     (tmp_path / "recovery").mkdir()
     migrate(f"sqlite:///{tmp_path}/recovery/recovery.db")
-    command.environment |= {"RECOVERY_URL": "", DATA_VARIABLE: str(tmp_path)}
+    command.environment |= {"RECOVERY_URL": None, DATA_VARIABLE: str(tmp_path)}
 
     def run(*flags, dotenv=None, options=None, source=("--app", "shop:app"), **environment):
         (command.folder / "shop.py").write_text(SHOP.format(dotenv=dotenv or {}, options=options or {}))

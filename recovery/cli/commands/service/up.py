@@ -29,7 +29,7 @@ from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
 from recovery.errors import Misconfigured
 from recovery.model.validation import TIME_MAX
-from recovery.storage.settings import LEASE_SECONDS, url_in_environment, url_or_default
+from recovery.storage.settings import LEASE_SECONDS, default_url, url_in_environment
 
 WORK_LIMITS = ("chain_tasks_max", "max_hops", "attempts_max", "retention_seconds")
 """The settings that the service inherits from the options of the workers started with it."""
@@ -63,7 +63,7 @@ def up(
         allow_host=allow_host,
         lease_seconds=lease_seconds,
         link_for=user_name(),
-        url=database_only(url_or_default(url)),
+        url=database_only(default_url() if url is None else url),
         table_prefix=table_prefix,
         schema=schema,
     )
