@@ -9,7 +9,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 import recovery
 
 URL = os.environ.get("SHOP_DATABASE", "sqlite+aiosqlite:///shop.db")
-engine = recovery.prepare_engine(create_async_engine(URL))
+engine = create_async_engine(URL)
 Session = async_sessionmaker(engine)
 app = recovery.App(session=Session, principal="shop")
 

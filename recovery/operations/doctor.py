@@ -123,13 +123,13 @@ def _check_sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
     if warning := sqlite_mounts.corruption_warning(str(path)):
         yield Finding("warning", warning, sqlite_mounts.REMEDY)
     library = connection.dialect.loaded_dbapi
-    # The queue serializes its own writes and checkpoints, but not those of code that writes to other tables.
+    # The queue serializes its own writes and checkpoints, but not those of other programs.
     if can_lose_commits(library.sqlite_version_info) and has_other_tables(connection.connection.dbapi_connection):
         yield Finding(
             "warning",
-            f"SQLite {library.sqlite_version} can lose a commit in a rare race, if your own engine writes to the other "
-            "tables of this file while the queue does. Upgrade SQLite to 3.51.3 or later. Or use pysqlite3, with "
-            "sqlite+pysqlite3:// for the queue and module=pysqlite3.dbapi2 for your engine.",
+            f"SQLite {library.sqlite_version} can lose a commit in a rare race, if a program that does not use "
+            "recovery writes to this file. Upgrade SQLite to 3.51.3 or later. Or use pysqlite3, with "
+            "sqlite+pysqlite3:// for the queue and module=pysqlite3.dbapi2 for your engines.",
             "pip install 'pysqlite3>=0.6'",
         )
     if system.others_may_read(path):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 from weakref import WeakSet
@@ -26,6 +27,8 @@ class _ResetAfterFork(Protocol):
 
 
 _process_id = os.getpid()
+_forked_at = 0.0
+"""The `time.time()` at which this process noticed that it was forked, if it was."""
 _locks: dict[int, threading.RLock] = {}
 """One lock per process id. A child cannot reuse its parent's lock, which may have been held during the fork."""
 _reset_callbacks: list[Callable[[], None]] = []
@@ -62,7 +65,7 @@ def notice_fork() -> None:
 
     The reset runs once per fork. Other threads that call this function wait until it is complete.
     """
-    global _process_id
+    global _process_id, _forked_at
     if (process_id := os.getpid()) == _process_id:
         return
     with _locks.setdefault(process_id, threading.RLock()):
@@ -71,11 +74,12 @@ def notice_fork() -> None:
                 reset()
             for inherited in list(_objects):
                 inherited.reset()
+            _forked_at = time.time()
             _process_id = process_id
 
 
 def on_connect(_driver: Any, record: Any) -> None:
-    """Record which process opened a connection. This is the `connect` event listener of a prepared engine."""
+    """Record which process opened a connection. This is a `connect` listener."""
     notice_fork()
     record.info[PROCESS] = _process_id
 
@@ -83,7 +87,10 @@ def on_connect(_driver: Any, record: Any) -> None:
 def on_checkout(driver: Any, record: Any, pooled: Any) -> None:
     """Make the pool replace a connection that was inherited from the parent process. This is a `checkout` listener."""
     # The application may use the engine after a fork, before any call to the queue has detected the fork.
-    if record.info.get(PROCESS) != os.getpid():
+    notice_fork()
+    if PROCESS not in record.info and record.starttime >= _forked_at:  # It is older than the `connect` listener.
+        record.info[PROCESS] = _process_id
+    if record.info.get(PROCESS) != _process_id:
         abandon(driver)
         record.dbapi_connection = pooled.dbapi_connection = None
         raise sa.exc.DisconnectionError("The connection belongs to the parent process.")  # The pool opens another.

@@ -8,6 +8,7 @@ import asyncio
 import inspect
 import logging
 import re
+import time
 
 import psycopg
 import pytest
@@ -154,6 +155,23 @@ def test_end_of_a_transaction(engine, open_queue, end):
         connection.exec_driver_sql("CREATE TABLE orders (id)")
         getattr(connection, end)()
         assert open_queue(busy_seconds=0.1).claim("w") is None
+
+
+def test_listener_for_a_pool_in_use():
+    """It can be added while the pool is calling its listeners, and the pool's successor keeps it."""
+    engine = sa.create_engine("sqlite://", poolclass=sa.QueuePool)
+    records = []
+
+    def add_listener(*_):
+        internals.listen_to_pool_in_use(engine.pool, "checkout", lambda _, record, __: records.append(record))
+
+    sa.event.listen(engine, "checkout", add_listener, once=True)
+    engine.connect().close()
+    engine.dispose()
+    before = time.time()
+    engine.connect().close()
+    assert [record.starttime >= before for record in records] == [True]
+    engine.dispose()
 
 
 def test_state_of_objects():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import math
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
@@ -103,6 +104,13 @@ def listen_to_all_statements(listener: Callable[..., None]) -> None:
     """Add one of the library's own `before_cursor_execute` listeners to all engines. `is_unobserved` ignores it."""
     sa.event.listen(sa.Engine, "before_cursor_execute", listener)
     _own_listeners.append(listener)
+
+
+def listen_to_pool_in_use(pool: sa.Pool, event: str, listener: Callable[..., None]) -> None:
+    """Add a listener to a pool, and to the pools that replace it, while other threads may be using it."""
+    # `event.listen` appends to a deque, which raises RuntimeError in any thread that is calling its listeners.
+    collection = getattr(pool.dispatch, event).for_modify(pool.dispatch)
+    collection.listeners = deque([*collection.listeners, listener])
 
 
 def listen_to_new_sessions(registry: Any, listener: Callable[[Any, Any], None]) -> None:

@@ -12,7 +12,6 @@ import sqlalchemy as sa
 
 from recovery.app.application import call_in_contexts
 from recovery.app.database_choice import engine_of
-from recovery.storage.backends.base import is_prepared
 from recovery.storage.callers.sqlalchemy_internals import pool_capacity
 from recovery.worker.execution.slots import Slots
 from recovery.worker.worker import Worker
@@ -27,10 +26,6 @@ SECOND_LOOP: Final = (
     "EmbeddedWorker.start() was called in a running event loop, but runs async functions in a second loop, where they "
     "cannot use your async engine or clients. Write this instead, for example in the lifespan: async with worker:"
 )
-UNPREPARED: Final = (
-    "Async functions with sessions use a SQLite engine on which writers do not take turns, so under load, requests "
-    'and tasks can fail with "database is locked". Write: engine = recovery.prepare_engine(create_async_engine(URL))'
-)
 
 
 def setup_warnings(worker: Worker, *, is_beside_loop: bool) -> Iterator[str]:
@@ -41,8 +36,6 @@ def setup_warnings(worker: Worker, *, is_beside_loop: bool) -> Iterator[str]:
     for slots in worker.slots:
         engines = _session_engines(worker, slots)
         slot_counts.update({engine.pool: slots.count for engine in engines})
-        if any(each.dialect.is_async and each.dialect.name == "sqlite" and not is_prepared(each) for each in engines):
-            yield UNPREPARED
     for pool, count in slot_counts.items():
         if count >= (capacity := pool_capacity(pool)):
             yield SMALL_POOL.format(slots=count, capacity=capacity, wanted=count + SPARE_CONNECTIONS)

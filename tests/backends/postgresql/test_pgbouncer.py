@@ -175,12 +175,29 @@ def test_9_5_a_task_prepares_statements_only_without_a_pooler(database_url, pool
         assert queue.task(task_id).result == (0 if is_pooled else 1)
 
 
-@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
-def test_9_5_an_application_that_prepares_statements_is_told_the_remedy(database_url, pooled, caplog, driver):
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_9_32_an_apps_engine_prepares_statements_only_without_a_pooler(database_url, pooled, is_pooled):
+    engine = sa.create_engine((pooled(database_url) if is_pooled else database_url).replace(":", "+psycopg:", 1))
+    engine.connect().close()
+    App(session=sessionmaker(engine))
+    with engine.connect() as old, engine.connect() as new:
+        assert [each.connection.prepare_threshold is None for each in (old, new)] == [is_pooled] * 2
+    engine.dispose()
+
+
+def test_9_32_a_connection_that_is_met_in_its_transaction_stops_preparing(database_url, pooled, caplog):
+    engine = sa.create_engine(pooled(database_url).replace(":", "+psycopg:", 1))
+    with engine.begin() as connection:
+        InboxRepository(connection, Settings(principal="me")).send("q", {})
+        assert (connection.connection.prepare_threshold, caplog.text) == (None, "")
+    engine.dispose()
+
+
+def test_9_5_an_asyncpg_engine_that_prepares_statements_is_told_the_remedy(database_url, pooled, caplog):
     async def send(url, arguments):
         warn_once.cache_clear()
         caplog.clear()
-        engine = create_async_engine(url.replace("postgresql:", f"postgresql+{driver}:"), connect_args=arguments)
+        engine = create_async_engine(url.replace("postgresql:", "postgresql+asyncpg:"), connect_args=arguments)
         async with engine.begin() as connection:
             for _ in range(2):
                 await connection.run_sync(lambda sync: InboxRepository(sync, Settings(principal="me")).send("q", {}))

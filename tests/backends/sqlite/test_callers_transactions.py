@@ -1,13 +1,25 @@
 """A call in the application's SQLite transaction: who sees its savepoint, and what an interrupt leaves (9.4, 9.17)."""
 
+import asyncio
 import logging
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import create_async_engine
 
-from recovery import InboxRepository, Queue, RecoveryError, Settings, StatementFailed, TaskRepository, prepare_engine
+from recovery import (
+    InboxRepository,
+    Misconfigured,
+    Queue,
+    Settings,
+    StatementFailed,
+    TaskRepository,
+    Unavailable,
+    prepare_engine,
+)
 from recovery.testing.tables import find_damage
 from tests.plugins.databases import only_sqlite
 from tests.plugins.earlier_warnings import _no_earlier_warnings  # noqa: F401
@@ -70,9 +82,34 @@ def test_9_4_a_savepoint_that_cannot_be_opened_raises_our_own_error(own_engine):
     with own_engine.begin() as connection:
         send(connection)
         unfinished = connection.connection.cursor().execute("UPDATE tasks SET attempts = 0 RETURNING 1")
-        with pytest.raises(RecoveryError):
+        with pytest.raises(Misconfigured, match="RETURNING"):
             send(connection)
         unfinished.close()
+        send(connection)
+
+
+@pytest.mark.parametrize("is_observed", [False, True])
+def test_10_1_an_error_that_ends_the_whole_transaction_keeps_its_cause(own_engine, is_observed):
+    if is_observed:
+        sa.event.listen(own_engine, "savepoint", lambda *_: None)
+    with own_engine.connect() as connection:
+        connection.exec_driver_sql("PRAGMA max_page_count = 1").close()  # The file is full.
+        with pytest.raises(Unavailable, match="disk is full"):
+            InboxRepository(connection, SETTINGS).send("default", {"text": "x" * 500_000})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has autocommit since Python 3.12")
+@pytest.mark.parametrize("prepare", [prepare_engine, lambda engine: engine], ids=["prepared", "plain"])
+def test_9_4_aiosqlite_with_autocommit_is_refused(database_url, prepare):
+    async def main():
+        url = database_url.replace("sqlite", "sqlite+aiosqlite", 1)
+        engine = prepare(create_async_engine(url, connect_args={"autocommit": True}, poolclass=sa.NullPool))
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql("BEGIN")
+            await connection.run_sync(send)
+
+    with pytest.raises(Misconfigured, match="autocommit=True"):
+        asyncio.run(main())
 
 
 @pytest.mark.slow

@@ -34,9 +34,9 @@ def state_query(*settings: str) -> str:
 
 
 def checked_caller(connection: sa.Connection, state: Sequence[Any]) -> Caller:
-    """Return what the row of a `state_query` says about the connection, and warn about an unsuitable pooler."""
+    """Return what the row of a `state_query` says about the connection, and check for a pooler."""
     search_path, process_id, role, level, encoding, float_digits, *_ = state
-    poolers.warn_if_preparing(connection, process_id)
+    poolers.check_preparing(connection, process_id)
     return Caller(search_path, rounds_floats=int(float_digits) <= 0, is_utf8=encoding == "UTF8", level=level, role=role)
 
 

@@ -12,19 +12,18 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
+from recovery.storage.backends.base import prepared
 from recovery.storage.backends.postgresql.begin import IDLE
 from recovery.storage.callers import sqlalchemy_internals
 from recovery.storage.log import warn_once
 
 IS_DIRECT: Final = "recovery.is_direct"
 PREPARES_BEHIND_POOLER: Final = (
-    "Your engine uses prepared statements behind a connection pooler, where they can fail or collide with another "
-    "client's. Create the engine with connect_args={arguments}. You do not need this with a pooler in session mode, "
-    "or one that tracks prepared statements, such as PgBouncer 1.22 or later with max_prepared_statements above 0."
-)
-PSYCOPG_ARGUMENTS: Final = "{'prepare_threshold': None}"
-ASYNCPG_ARGUMENTS: Final = (
-    "{'statement_cache_size': 0, 'prepared_statement_cache_size': 0, 'prepared_statement_name_func': lambda: ''}"
+    "Your asyncpg engine uses prepared statements behind a connection pooler, where they can fail or collide with "
+    "another client's. Create the engine with connect_args={'statement_cache_size': 0, "
+    "'prepared_statement_cache_size': 0, 'prepared_statement_name_func': lambda: ''}. You do not need this with a "
+    "pooler in session mode, or one that tracks prepared statements, such as PgBouncer 1.22 or later with "
+    "max_prepared_statements above 0."
 )
 
 
@@ -44,26 +43,36 @@ def is_direct(driver: Any) -> bool:
 def stop_preparing_if_pooled(driver: Any, info: dict[Any, Any]) -> None:
     """Turn off prepared statements if this psycopg connection may be behind a pooler. The server is asked only once.
 
-    It is not asked inside a transaction, where a query would make a later SET TRANSACTION fail.
+    It is not asked inside a transaction, where a query would make a later SET TRANSACTION fail. `info` has the answer.
     """
     connection = getattr(driver, "driver_connection", driver)
     threshold = getattr(connection, "prepare_threshold", None)
     if threshold is not None and not info.get(IS_DIRECT):
         connection.prepare_threshold = None  # With a threshold of 0, the check itself would be prepared.
-        if connection.info.transaction_status == IDLE and is_direct(driver):
-            info[IS_DIRECT] = True
+        if IS_DIRECT not in info and connection.info.transaction_status == IDLE:
+            info[IS_DIRECT] = is_direct(driver)
+        if info.get(IS_DIRECT):
             connection.prepare_threshold = threshold
 
 
-def warn_if_preparing(connection: sa.Connection, process_id: int) -> None:
-    """Warn if the application prepares statements behind a pooler. `process_id` is the result of `pg_backend_pid()`."""
+def on_checkout(dialect: sa.Dialect, engine_info: dict[Any, Any], driver: Any, *_: Any) -> None:
+    """Keep an ordinary engine from preparing statements behind a pooler. One answer serves all its connections."""
+    try:
+        if dialect not in prepared:  # A prepared engine asks whenever it connects.
+            stop_preparing_if_pooled(driver, engine_info)
+    except dialect.loaded_dbapi.Error as error:
+        raise sa.exc.InvalidatePoolError("The connection was lost.") from error  # The pool will reconnect.
+
+
+def check_preparing(connection: sa.Connection, process_id: int) -> None:
+    """Behind a pooler, stop psycopg from preparing statements, or warn of asyncpg. Pass `pg_backend_pid()`."""
     driver: Any = connection.connection.driver_connection
     if getattr(driver, "prepare_threshold", None) is not None and process_id != driver.pgconn.backend_pid:
-        warn_once(PREPARES_BEHIND_POOLER.format(arguments=PSYCOPG_ARGUMENTS))
+        driver.prepare_threshold = None  # The connection was already in use when the library met its engine.
     elif connection.dialect.driver == "asyncpg" and process_id != driver.get_server_pid():
         arguments = sqlalchemy_internals.connect_arguments(connection.engine)
         if arguments is not None and not _is_safe_for_asyncpg(arguments):
-            warn_once(PREPARES_BEHIND_POOLER.format(arguments=ASYNCPG_ARGUMENTS))
+            warn_once(PREPARES_BEHIND_POOLER)
 
 
 def _is_safe_for_asyncpg(arguments: Mapping[str, Any]) -> bool:

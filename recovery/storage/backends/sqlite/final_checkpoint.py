@@ -1,6 +1,7 @@
-"""At a clean stop, move the write-ahead log into the database file, so that a copy of that file is complete (9.30).
+"""Move the write-ahead log into the database file, so that a copy of that file is complete (9.30).
 
-SQLite does this when the last connection closes, but an application rarely closes its own.
+SQLite does this when the last connection closes, but an application rarely closes its own. So a worker does it when it
+stops, and whenever the file is quiet.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import gc
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -17,6 +19,7 @@ from recovery.storage.backends.sqlite import fork_gate, locks, write_lock
 from recovery.storage.backends.sqlite.drivers import execute
 from recovery.storage.log import logger
 
+QUIET_SECONDS: Final = 1.0
 TRY_SECONDS: Final = 1.0
 PAUSE_SECONDS: Final = 0.02
 LOG_REMAINS: Final = (
@@ -41,6 +44,13 @@ def empty_log(driver: Any, path: str) -> bool:
     finally:
         write_lock.unlock(driver)
     return bool(0 <= logged_pages == copied_pages)  # Both are -1 while another checkpoint is running.
+
+
+def checkpoint_if_quiet(engine: sa.Engine) -> None:
+    """Try once to empty the log, if it has commits and nobody has written to it for a second."""
+    log = Path(f"{Path(str(engine.url.database)).resolve()}-wal").stat()
+    if log.st_size > 0 and abs(time.time() - log.st_mtime) >= QUIET_SECONDS:  # The clock may have been set back.
+        checkpoint_at_stop(engine, is_last_try=False)
 
 
 def checkpoint_at_stop(engine: sa.Engine, *, is_last_try: bool) -> None:

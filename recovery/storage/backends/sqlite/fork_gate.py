@@ -44,6 +44,11 @@ def enter(connection: object) -> None:
         _may_enter.wait()
 
 
+def is_open() -> bool:
+    """Return whether `enter` would return at once."""
+    return _may_enter.is_set()
+
+
 def leave(connection: object) -> None:
     """Mark a SQLite connection as no longer in use, so that it stops delaying forks. Safe to call twice."""
     _users.pop(connection, None)

@@ -21,16 +21,18 @@ import struct
 import sys
 import threading
 import time
+import weakref
+from _thread import start_new_thread
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from recovery import system
 from recovery.errors import Busy, Unavailable
 from recovery.storage.backends.sqlite.drivers import execute, path_of
-from recovery.storage.backends.sqlite.fork_gate import Children, alone, no_fork
+from recovery.storage.backends.sqlite.fork_gate import Children, alone, is_open, no_fork
 from recovery.storage.forks import call_after_fork
 from recovery.system import fcntl
 
@@ -44,12 +46,15 @@ FLOCK: Final = struct.Struct("@hhqqi0q")
 DATABASE_BYTES: Final = (0x40000002, 510)
 SHM_BYTES: Final = (128, 1)
 """`DATABASE_BYTES` and `SHM_BYTES` are the (start, length) ranges that SQLite locks while a connection is open."""
+WRITER_BYTES: Final = (120, 1)
+"""The range of the `-shm` file that is SQLite's write lock."""
 PROBE_START: Final = secrets.randbits(62)
 """The offset of the probe byte is this number plus the process id."""
 READERS_SECONDS: Final = 1.0
 """The longest time that `restore_locks` waits for other threads' transactions to end."""
 FILES: Final = "recovery.files"
 """The key in `connection.info` for the connection's `LockedFiles`."""
+FINALIZER: Final = "recovery.files_finalizer"
 PATIENCE_SECONDS: Final = 5.0
 FILES_REPLACED: Final = (
     "The database file was deleted or replaced while it was being opened. Nothing was changed. Try again."
@@ -60,7 +65,7 @@ Identity = tuple[int, int]
 """The device and inode numbers, which identify a file regardless of its path."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class LockedFiles:
     """The inodes of a SQLite database file and its `-shm` and `-wal` files, for detecting that one was replaced."""
 
@@ -100,6 +105,31 @@ def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
     execute(driver, "PRAGMA schema_version")  # A connection detects a new journal mode only when it reads.
     if execute(driver, "PRAGMA journal_mode")[0] == "wal":
         info[FILES] = lock_files(path_of(driver))
+
+
+def lock_until_dropped(path: str, info: dict[Any, Any]) -> None:
+    """Lock a database's files for a connection that the application may never close, and record them in its `info`."""
+    # They are unlocked at its garbage collection or at exit. Otherwise, SQLite would skip its last checkpoint.
+    files = info[FILES] = lock_files(path)
+    info[FINALIZER] = weakref.finalize(files, _unlock_dropped, replace(files), os.getpid())
+
+
+def _unlock_dropped(files: LockedFiles, process_id: int) -> None:
+    if process_id != os.getpid():
+        return
+    if is_open() and not _guard.locked():
+        unlock_files(files)
+    else:  # The garbage collector may have interrupted the very code that `unlock_files` would wait for.
+        with suppress(RuntimeError):
+            start_new_thread(unlock_files, (files,))
+
+
+def take_files(info: dict[Any, Any]) -> LockedFiles | None:
+    """Remove the files from the `info` of a connection that is closing. Return them if they are still locked."""
+    finalizer = info.pop(FINALIZER, None)
+    is_locked = finalizer is None or finalizer.detach() is not None
+    files: LockedFiles | None = info.pop(FILES, None)
+    return files if is_locked else None
 
 
 def lock_files(path: str) -> LockedFiles:
@@ -160,6 +190,15 @@ def is_used_by_others(files: LockedFiles) -> bool:
     ranges = ((0, SHM_BYTES[0]), (sum(SHM_BYTES), 0))
     questions = (FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0) for start, length in ranges)
     return any(FLOCK.unpack(fcntl.fcntl(descriptor, fcntl.F_GETLK, each))[0] != fcntl.F_UNLCK for each in questions)
+
+
+def has_no_writer(files: LockedFiles) -> bool:
+    """Return whether SQLite's write lock is known to be free, in this process too."""
+    with suppress(KeyError, OSError):  # The database has no probe, or its descriptor was closed.
+        descriptor = _probes[files.shm]
+        answer = fcntl.fcntl(descriptor, GET_LOCK, FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, *WRITER_BYTES, 0))
+        return bool(FLOCK.unpack(answer)[0] == fcntl.F_UNLCK)
+    return False
 
 
 def has_lost_locks() -> bool:
