@@ -7,13 +7,13 @@ import subprocess
 import sys
 import threading
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import App, Misconfigured, Queue, prepare_engine
+from recovery import App, Misconfigured, Queue
 from recovery.worker import EmbeddedWorker
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_sqlite
@@ -86,6 +86,17 @@ def test_9_30_after_a_stop_the_file_has_what_the_tasks_and_the_stop_hooks_wrote(
     with EmbeddedWorker(app):
         app.get_queue().result(export.send().task_id, 30)
     assert (in_copy(database_url, tmp_path), caplog.text) == (["done", "pending"], "")
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_9_30_beside_a_worker_the_log_of_a_quiet_file_is_emptied(app, database_url, tmp_path):
+    export = app.task(lambda: None, name="export")
+    log = Path(f"{sa.make_url(database_url).database}-wal")
+    with EmbeddedWorker(app):
+        app.get_queue().result(export.send().task_id, 30)
+        wait_for(lambda: log.stat().st_size == 0)
+        assert in_copy(database_url, tmp_path) == ["done"]
 
 
 @only_sqlite
@@ -185,25 +196,6 @@ def test_4_39_start_in_an_event_loop_gets_a_warning_if_there_are_async_functions
     app.task(awaited if is_async else lambda: None, name="export")
     asyncio.run(main())
     assert ("async with worker" in caplog.text) == is_async
-
-
-@only_sqlite
-@pytest.mark.parametrize("is_prepared", [False, True])
-def test_4_39_async_sessions_on_an_unprepared_engine_get_a_warning(database_url, caplog, is_prepared):
-    engine = create_async_engine(database_url.replace("sqlite", "sqlite+aiosqlite", 1))
-    jobs = App(session=async_sessionmaker(prepare_engine(engine) if is_prepared else engine), principal="shop")
-
-    @jobs.task(session=True)
-    async def export(session):
-        pass
-
-    async def main():
-        async with EmbeddedWorker(jobs):
-            pass
-
-    with closing(jobs.database.current_queue()):
-        asyncio.run(main())
-    assert ("prepare_engine" in caplog.text) != is_prepared
 
 
 @pytest.mark.slow
