@@ -92,7 +92,6 @@ class Decider:
             ending.kind = Kind.PERMANENT
             ending.update.retryable = False
         ending.discarded_count = attempt.session.discarded_count
-        ending.has_outside_change = attempt.session.has_outside_change
         contexts.report_dropped_errors(attempt, error)
         if attempt.steps.replay is not None:
             update = ending.update or Update(attempt.claim, Action.RENEW)  # A lost claim's notes are discarded.

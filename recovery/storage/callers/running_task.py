@@ -25,11 +25,11 @@ class WriteWatcher(Protocol):
     def on_finish(self, claim: Claim) -> None:
         """Record that the running code has called `finish` itself."""
 
-    def before_send(self, messages: Sequence[NewMessage]) -> None:
-        """Record that the running code is sending these messages."""
+    def before_send(self, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
+        """Return the messages to store for these, which the running code is sending."""
 
-    def after_write(self, session: Session) -> None:
-        """Record that the queue has written in this session, which still has to commit."""
+    def after_write(self, session: Session, result: object) -> None:
+        """Record that a writing call of the queue has returned in this session, which still has to commit."""
 
 
 class NotedSends(Protocol):
@@ -38,11 +38,11 @@ class NotedSends(Protocol):
     def before_own_write(self, transactions: Transactions) -> None:
         """Raise Misconfigured if a write on the queue's own connection would wait for the function's session."""
 
-    def before_wait(self, transactions: Transactions, tables: Tables, task_id: str) -> None:
-        """Store a task that is about to be awaited, if its message is only noted."""
+    def before_wait(self, tables: Tables, task_id: str) -> None:
+        """Raise Misconfigured if a task that is about to be awaited exists only in the function's transaction."""
 
     def before_checkpoint(self, claim: Claim, connection: Connection | None) -> None:
-        """Warn if the function stores its checkpoint outside its session. `connection` is None for the queue's own."""
+        """Raise Misconfigured if a checkpoint would outlast changes. `connection` is None for the queue's own."""
 
     def before_reading_duplicate(self) -> None:
         """Write the noted messages if possible, because only a write decides which of two senders is the first."""

@@ -13,7 +13,7 @@ from _thread import start_new_thread
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from time import sleep
+from time import monotonic, sleep
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -41,6 +41,8 @@ ALSO_LOCKS: Final = re.compile(
     rf"(?is){COMMENTS}(?:BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)|VACUUM|PRAGMA\s+(?:\w+\.)?(?:wal_checkpoint|incremental_vacuum))"
 )
 """The statements that write to the file or lock it, but need no transaction."""
+WAITED_SECONDS: Final = "recovery.waited_seconds"
+"""The key in `connection.info` for how long the connection has last waited for the write lock."""
 MUTEX: Final = "recovery.mutex"
 KNOWN_WRITES_MAX: Final = 1_000
 WATCH_SECONDS: Final = 0.05
@@ -153,6 +155,7 @@ def lock(connection: sa.Connection, try_sqlite_lock: Callable[[], bool]) -> None
     watcher.forget(driver)
     write_lock.unlock(driver)  # The previous transaction may have just been ended on the driver.
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
+    began_at = monotonic()
     try:
         execute(driver, "PRAGMA busy_timeout = 0")
         with suppress(Unavailable):  # The database was deleted, so there is nothing left to protect.
@@ -164,6 +167,7 @@ def lock(connection: sa.Connection, try_sqlite_lock: Callable[[], bool]) -> None
         error.sqlite_errorname = "SQLITE_BUSY"
         raise error from None
     finally:
+        connection.info[WAITED_SECONDS] = monotonic() - began_at
         execute(driver, f"PRAGMA busy_timeout = {timeout_ms}")
 
 

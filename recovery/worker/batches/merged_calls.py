@@ -5,20 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 from recovery import handlers
 from recovery.model.exchange import LOST, Exchange
 from recovery.repositories.sql.tasks.exchanging import ExchangeSql
-from recovery.storage.log import warn_once
 from recovery.worker import endings
+from recovery.worker.batches.repeated_sends import RepeatedSends
 from recovery.worker.batches.results import errors_in, lacks_items, parts_of, values_of
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
-
-SENDS_AGAIN: Final = (
-    "A call of {name} sent tasks and then failed. Its items now run again in smaller calls, which send those tasks "
-    "again. Use session=True, or give each send a message_id."
-)
 
 
 class NotForAll(Exception):
@@ -35,7 +30,6 @@ class MergedCall(Attempt):
     needs_renewal = False
     is_split = False
     """Whether the call has ended without an outcome for its tasks, so that they must run again."""
-    _has_sent_without_id = False
     error_origin: str | None = None
     """The class and location of the exception that split the call, if there was one."""
 
@@ -49,6 +43,7 @@ class MergedCall(Attempt):
         super().__init__(replace(first.claim, payload=payload), first.callee, now, first.interrupts.is_worker_stopping)
         self.has_waited = any(member.has_waited for member in members)
         self.reports = first.reports
+        self.sends = RepeatedSends(first.sends) if first.callee.new_session is None else None
         for member in members:
             member.share_secrets(self)
         self.doubted: set[Attempt] = set()
@@ -87,10 +82,6 @@ class MergedCall(Attempt):
         self.errors = failed
         return max(results, key=lambda ending: (ending.pause is not None, ending.kind is Kind.DONE))
 
-    def notice_send(self) -> None:
-        """Record that the function has sent a message which another call would send again."""
-        self._has_sent_without_id = True
-
     def notice_refusal(self, refusal: Ending) -> None:
         """If the gate has found claims lost, let the other tasks run without those."""
         if refusal.kind is Kind.LOST:
@@ -117,8 +108,10 @@ class MergedCall(Attempt):
         """Decide whether the tasks must run again in smaller calls, or else share the outcome of this one."""
         # Once COMMIT has been sent, another call could store the effects twice.
         self.is_split = not (is_interrupted or self.session.has_sent_commit or endings.is_postponement(error))
-        if self.is_split and self._has_sent_without_id and self.callee.new_session is None:
-            warn_once(SENDS_AGAIN.format(name=self.callee.name))
+        if self.is_split and self.sends is not None:
+            self.sends.notice_split()
+            for member in self._members:
+                member.notice_split(self.sends)
         if self.is_split and error is not None and not isinstance(error, NotForAll):
             self.error_origin = handlers.origin(error)
 

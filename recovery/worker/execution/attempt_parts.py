@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
     from recovery.worker.sessions.guard import SessionGuard
+    from recovery.worker.sessions.overwrites import Overwrites
     from recovery.worker.sessions.step_writes import StepWrites
 
 
@@ -165,14 +166,19 @@ class SessionUse:
     """What the task becomes if the session commits. If it is `LOST`, the session is rolled back instead."""
     discarded_count = 0
     """How many messages were rolled back with the function's session."""
-    has_outside_change = False
+    overwrites: Overwrites | None = None
+    """The conflict of the function's last run, if it had one."""
 
     has_own_finish = False
     """Whether the handler called `finish` for this claim itself. That call may not have been committed."""
     begun: WeakSet[Session] | None = None
     """The sessions in which the handler has begun a transaction."""
     uncommitted: set[ref[SessionTransaction]] | None = None
-    """The transactions in which the handler sent messages, and that are neither committed nor rolled back."""
+    """The transactions and savepoints with the handler's work that are neither committed nor rolled back by it."""
+    places: tuple[int, ...] = ()
+    """The thread or asyncio task in which the handler has been called, as `current_place` identifies it."""
+    may_hook_commit = False
+    """Whether the attempt runs inside an `around` hook that could commit a session after the handler has returned."""
     connections: WeakSet[PoolProxiedConnection] | None = None
     """The connections that the handler checked out of a pool. They are tracked only for handlers that take steps."""
 
@@ -204,12 +210,26 @@ class SessionUse:
         self.guard = None
         if guard is not None:
             self.discarded_count = guard.sends.discarded_count
-            self.has_outside_change = guard.sends.has_outside_change
+            self.overwrites = None if guard.overwrites.conflict is None else guard.overwrites
         return guard
 
     def notice_own_finish(self) -> None:
         """Record that the handler has called `finish`."""
         self.has_own_finish = True
+
+    def notice_place(self, place: int) -> None:
+        """Record that the handler's own code runs in this thread or asyncio task."""
+        self.places += (place,)
+
+    def notice_hook(self) -> None:
+        """Record that one of the application's own `around` hooks has been entered."""
+        self.may_hook_commit = True
+
+    def start_again(self) -> None:
+        """Forget the run that has had a conflict, except for the rows that the next one has to lock."""
+        self.places = ()
+        self.uncommitted = None
+        self.has_own_finish = False
 
     def notice_begin(self, session: Session) -> None:
         """Record that the handler has begun or continued a transaction in this session."""
@@ -217,7 +237,7 @@ class SessionUse:
         self.begun.add(session)
 
     def expect_commit(self, transaction: SessionTransaction) -> None:
-        """Record that the handler has sent a message in this transaction."""
+        """Record that the handler has work in this transaction."""
         self.uncommitted = self.uncommitted or set()
         self.uncommitted.add(ref(transaction))
 

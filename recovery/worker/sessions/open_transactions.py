@@ -1,7 +1,4 @@
-"""Detects a handler that still has a transaction open when it ends or takes a workflow step.
-
-See contract clauses 4.25 and 11.6.
-"""
+"""Follows the sessions and connections that a handler uses. See contract clauses 4.14, 4.25 and 11.6."""
 
 from __future__ import annotations
 
@@ -13,36 +10,24 @@ from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakKeyDictionary, ref
 
 import sqlalchemy as sa
 
 from recovery import handlers
-from recovery.app.session_sends import task_session
+from recovery.app.database_choice import worker_queue
+from recovery.app.session_sends import submitter, task_session
 from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
-from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
-from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution.attempt import Attempt
-from recovery.worker.loop import logger
+from recovery.worker.sessions import left_open
+from recovery.worker.sessions.guard import roll_back_driver
 from recovery.worker.sessions.step_writes import listen_to
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
-LEFT_OPEN: Final = (
-    "Warning: %s left a transaction open in its session. The transaction still holds its locks, which on SQLite block "
-    "even this worker, and the next task may commit its changes. Close the session before the handler returns (a "
-    "scoped_session has remove()), or let the worker do that: @app.task(session=True)."
-)
-NOT_SENT: Final = (
-    "Warning: Task %s: its handler used on(session), but did not commit afterwards. The messages that it sent "
-    "in that transaction are not stored. Commit after the send, before the session is closed."
-)
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
-_senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
-"""Maps each transaction to the attempt that sent messages in it. It is global because any thread may commit."""
 
 
 def watch_sessions() -> None:
@@ -55,7 +40,8 @@ def watch_sessions() -> None:
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
         sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # Before the application's listeners.
         sa.event.listen(session_class, "after_flush", _on_flush)
-        sa.event.listen(session_class, "after_soft_rollback", _on_rollback)
+        sa.event.listen(session_class, "before_commit", _stop_if_cancelled, insert=True)
+        left_open.listen(session_class)
 
 
 def _on_begin(session: Session, transaction: SessionTransaction) -> None:
@@ -64,30 +50,46 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     if (hook_sessions := _hook_sessions.get()) is not None:
         hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
-        _notice_use(attempt, session)
-        if attempt.session.guard is not None:
-            attempt.session.guard.notice(session)
+        attempt.session.notice_begin(session)
+        if attempt.steps.replay is not None:
+            attempt.steps.replay.writes.watch(session)
+        elif attempt.callee.takes_steps:  # `app.around` runs before there is a replay.
+            listen_to(session)
+        guard = attempt.session.guard
+        if guard is not None:
+            guard.notice(session)
+        if guard is None or session not in guard.sessions():
+            left_open.notice_begin(attempt, transaction)
 
 
-def _watch_for_reuse(session: Session) -> None:
-    """Notice when a later attempt continues a session's open transaction, as it does with a `scoped_session`."""
-    if not sa.event.contains(session, "before_attach", _on_reuse):
-        sa.event.listen(session, "before_attach", _on_reuse)
-        sa.event.listen(session, "before_flush", _on_reuse)
-        sa.event.listen(session, "do_orm_execute", lambda execution: _on_reuse(execution.session))
+def _stop_if_cancelled(session: Session) -> None:
+    """Interrupt a thread that has lost its task without knowing it. That happens once, so its cleanup can commit."""
+    attempt = handlers.current.get()
+    if not (isinstance(attempt, Attempt) and attempt.has_lost_claim() and attempt.interrupts.is_unnoticed()):
+        return
+    # A handler that has finished its own task has lost its claim too, and a coroutine gets its own interruption.
+    is_exempt = attempt.session.has_own_finish or attempt.callee.awaits_steps or session.in_nested_transaction()
+    if not is_exempt and _is_of_app(session) and attempt.take_interruption():
+        _discard_changes(session)
+        raise attempt.stop_error()
 
 
-def _on_reuse(session: Session, *_: object) -> None:
-    if isinstance(attempt := handlers.current.get(), Attempt):
-        _notice_use(attempt, session)
+def _is_of_app(session: Session) -> bool:
+    _, database = worker_queue.get() or (None, None)
+    with suppress(sa.exc.UnboundExecutionError):
+        return database is not None and database.is_database_of(session.get_bind().engine)
+    return False
 
 
-def _notice_use(attempt: Attempt, session: Session) -> None:
-    attempt.session.notice_begin(session)
-    if attempt.steps.replay is not None:
-        attempt.steps.replay.writes.watch(session)
-    elif attempt.callee.takes_steps:  # `app.around` runs before there is a replay.
-        listen_to(session)
+def _discard_changes(session: Session) -> None:
+    """Keep a later commit from storing a session's changes. SQLAlchemy allows no `rollback` while it commits."""
+    for row in list(session.new):
+        if row in session:  # It may have gone with its parent.
+            session.expunge(row)
+    session.add_all(session.deleted)
+    session.expire_all()
+    if not isinstance(session.get_bind(), sa.Connection):
+        roll_back_driver(session.connection())
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
@@ -112,22 +114,25 @@ class OwnWrites:
         if isinstance(attempt := handlers.current.get(), Attempt) and attempt.claim.task_id == claim.task_id:
             attempt.session.notice_own_finish()
 
-    def before_send(self, messages: Sequence[NewMessage]) -> None:
-        """Tell a merged call if nothing would recognize one of these messages when it is sent again."""
-        call = handlers.current.get()
-        if isinstance(call, MergedCall) and any(each.has_random_id and not each.if_open for each in messages):
-            call.notice_send()
-
-    def after_write(self, session: Session) -> None:
-        """Note that the handler sent a message through `session`, to warn later if the session never commits."""
+    def before_send(self, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
+        """In the part of a split batch, replace the messages that a failed call has sent already with its own."""
         attempt = handlers.current.get()
-        transaction = session.get_transaction()
-        # A session that is bound to a connection need not commit: the connection may do that.
-        if not isinstance(attempt, Attempt) or transaction is None or isinstance(session.bind, sa.Connection):
+        sends = attempt.sends if isinstance(attempt, Attempt) else None
+        return messages if sends is None else [sends.to_store(message) for message in messages]
+
+    def after_write(self, session: Session, result: object) -> None:
+        """Expect a session to commit if the handler has stored something in it through the queue."""
+        attempt = handlers.current.get()
+        if not isinstance(attempt, Attempt):
             return
         watch_sessions()  # The handler may have been the first to import the ORM.
-        attempt.session.expect_commit(transaction)
-        _senders[transaction] = ref(attempt)
+        left_open.notice_use(session)
+        guard = attempt.session.guard
+        # A call that has found a duplicate, or nothing to cancel or claim, has stored nothing.
+        answers = result if isinstance(result, list) else [result]
+        has_stored = any(answer and not getattr(answer, "duplicate", False) for answer in answers)
+        if has_stored and (guard is None or session not in guard.sessions()):
+            left_open.expect_commit(attempt, session)
 
 
 def _on_flush(session: Session, _context: object) -> None:
@@ -137,22 +142,9 @@ def _on_flush(session: Session, _context: object) -> None:
 
 def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
-        _stop_expecting(transaction, is_committed=True)
-        if (joined := task_session.get()) is not None and not isinstance(session.bind, sa.Connection):
+        joined = task_session.get() or submitter.get()
+        if joined is not None and not isinstance(session.bind, sa.Connection):
             joined.notice_commit(transaction)
-
-
-def _on_rollback(_session: Session, transaction: SessionTransaction) -> None:
-    _stop_expecting(transaction, is_committed=False)
-
-
-def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
-    """Cancel the warning about uncommitted messages if their transaction was committed or deliberately rolled back."""
-    attempt = sender() if (sender := _senders.pop(transaction, None)) else None
-    # A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes
-    # the warning about lost messages.
-    if attempt is not None and (is_committed or not attempt.code.has_returned):
-        attempt.session.notice_end(transaction)
 
 
 @cache
@@ -206,32 +198,3 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
             files = [file for _, _, file in driver.execute("PRAGMA database_list").fetchall() if file]
             return any(Path(file).samefile(url.database or "") for file in files)
     return True
-
-
-def check_left_open(attempt: Attempt) -> None:
-    """Log a warning if a handler left a transaction open, or sent messages without committing them.
-
-    If a synchronous handler raised an exception, also roll back its open sessions.
-    """
-    callee = attempt.callee
-    has_succeeded = attempt.code.has_returned and not (
-        attempt.interrupts.has_taken_effect() or attempt.session.lost_reason
-    )
-    # The completer warns about a lost finish.
-    has_lost_finish = attempt.session.has_own_finish and callee.new_session is None
-    if attempt.session.uncommitted and has_succeeded and not has_lost_finish:
-        logger.warning(NOT_SENT, short_id(attempt.claim.task_id))
-    for session in [session for session in attempt.session.begun or () if session.in_transaction()]:
-        if not callee.has_left_transaction:
-            callee.has_left_transaction = True
-            logger.warning(
-                LEFT_OPEN, f"The function {callee.name!r}" if callee.name else f"The handler of {attempt.claim.queue!r}"
-            )
-        # Skip async handlers, which can share a session, and sessions whose bound connection owns the transaction.
-        if callee.awaits_steps or isinstance(session.bind, sa.Connection):
-            continue
-        if attempt.code.has_returned:
-            _watch_for_reuse(session)
-        else:
-            with suppress(sa.exc.SQLAlchemyError):
-                session.rollback()

@@ -165,7 +165,7 @@ def test_9_18_the_worker_restores_the_planner_before_it_commits(queue, engine):
     def confirm(session):
         session.execute(sa.text("SET LOCAL enable_hashjoin = off"))
         read_settings(session)
-        sa.event.listen(session, "before_commit", read_settings)
+        sa.event.listen(session.connection(), "commit", read_settings)
 
     queue.send(confirm.message())
     assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"]

@@ -341,7 +341,7 @@ def test_4_42_a_call_is_never_split_after_its_commit(shop, culprit, monkeypatch)
 @plain
 def test_4_42_a_commit_that_fails_costs_each_task_an_attempt(shop):
     calls = []
-    fail_commit = lambda session, _: sa.event.listen(session, "before_commit", lambda _: 1 / 0)  # noqa: E731
+    fail_commit = lambda session, _: sa.event.listen(session.connection(), "commit", lambda _: 1 / 0)  # noqa: E731
     send_each(shop.queue, rewarding(shop, calls, fail_commit), range(3))
     run_claimable(shop.queue, shop.app)
     assert (len(calls), shop.points(), shop.failures) == (1, [], [("ZeroDivisionError", False)] * 3)
@@ -865,16 +865,34 @@ def test_4_41_with_a_session_an_exception_as_a_value_rolls_the_call_back(shop):
     assert (column(shop.queue, "state"), sorted(shop.points())) == (["done", "failed", "done"], [0, 2])
 
 
-@plain
-@pytest.mark.parametrize("has_ids", [True, False])
-def test_4_42_a_split_that_repeats_sends_causes_a_warning(queue, way, caplog, has_ids):
+@pytest.mark.parametrize("how", ["send", "send_all"])
+def test_4_42_the_parts_of_a_split_do_not_send_again(open_queue, way, caplog, how):
+    """Each item also sends a message that equals those of the others, and none of those is dropped."""
+    queue = open_queue(principal="shop")
+
     def mail(numbers):
         for number in numbers:
-            queue.send("mail", {"share": 1 / number}, message_id=str(number) if has_ids else None)
+            messages = [Message("mail", {"share": 60 // number}, delay=60), Message("mail", {"share": 0})]
+            queue.send_all(messages) if how == "send_all" else list(map(queue.send, messages))
 
-    send_each(queue, doubling(way, [], mail), [1, 2, 0])
-    run_claimable(queue, way.app)
-    assert caplog.text.count("session=True, or give each send a message_id") == (not has_ids)
+    double = doubling(way, [], mail, permanent=ZeroDivisionError)
+    for count in (1, 2):  # A later split sends the same messages anew.
+        send_each(queue, double, [1, 2, 3, 0, 4, 5, 6])
+        run_claimable(queue, way.app)
+        shares = sorted(task.payload["share"] for task in queue.tasks(queue="mail"))
+        assert shares == sorted([0] * 6 * count + [60, 30, 20, 15, 12, 10] * count)
+    assert "Warning" not in caplog.text
+
+
+def test_4_42_a_listener_that_rejects_one_item_splits_the_call(shop):
+    def validate(session):
+        if any(point.order_id == 1 for point in session.new):
+            raise Permanent("invalid")
+
+    reward = rewarding(shop, [], lambda session, _: sa.event.listen(session, "before_commit", validate))
+    send_each(shop.queue, reward, range(3))
+    run_claimable(shop.queue, shop.app)
+    assert (column(shop.queue, "state"), sorted(shop.points())) == (["done", "failed", "done"], [0, 2])
 
 
 @plain

@@ -39,7 +39,7 @@ def jobs(shop, backend):
 def test_4_33_a_function_may_send_write_and_then_wait(shop):
     @shop.task()
     def confirm(session):
-        task_id = mail.send("ada").task_id
+        task_id = mail.using(own_transaction=True).send("ada").task_id
         session.execute(COUNT_UP)
         return shop.app.get_queue().result(task_id, 30)
 
@@ -192,23 +192,6 @@ def test_4_33_a_deadlock_names_the_remedy(shop):
         error = run(shop, confirm.message())[0].last_error
     assert "deadlock" in error
     assert "on(session)" in error
-
-
-@plain
-@pytest.mark.parametrize("method", ["cancel", "retry"])
-def test_4_33_the_log_says_that_a_change_has_outlived_the_rollback(shop, backend, caplog, method):
-    task_id = shop.queue.send("reminders", {}).task_id
-    if method == "retry":
-        shop.queue.cancel(task_id)
-
-    @shop.task()
-    def pay(session):
-        session.execute(COUNT_UP)
-        getattr(shop.app.get_queue(), method)(task_id)
-        raise LookupError
-
-    run(shop, pay.message())
-    assert ("outside its transaction; queue.on(session)" in caplog.text) == (backend == "postgresql")
 
 
 def test_4_26_progress_that_the_session_blocks_gets_one_warning(shop, backend, caplog):

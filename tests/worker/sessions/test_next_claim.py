@@ -41,14 +41,14 @@ def work(shop, during=lambda session: None, **options):
     @shop.task(claim=True, max_attempts=1)
     def reward(session, claim, order_id: int):
         session.add(Point(order_id=order_id))
+        sa.event.listen(session.connection(), "commit", note_claim)
         if order_id == WARM:
             during(session)
 
-    def note_claim(session):
-        running = shop.queue.on(session).tasks(state="running")
+    def note_claim(connection):
+        running = shop.queue.on(connection).tasks(state="running")
         claimed_in_session.extend(task.payload["order_id"] for task in running)
 
-    sa.event.listen(shop.app.session, "before_commit", note_claim)
     shop.queue.send_all(map(reward.message, range(COUNT)))
     shop.worker = Worker(shop.queue, shop.app, report=outcomes.append)
     shop.worker.run(drain=True, **options)
@@ -96,13 +96,16 @@ def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
     assert max(claimed) == WARM
 
 
-@pytest.mark.parametrize("event", ["before_commit", "after_commit"])
+@pytest.mark.parametrize("event", ["commit", "after_commit"])
 def test_4_26_the_next_task_runs_once_after_an_error_at_the_commit(shop, event):
-    states, claimed = work(shop, lambda session: sa.event.listen(session, event, lambda _: 1 / 0))
-    failed = [WARM] if event == "before_commit" else []
+    def fail(session):
+        sa.event.listen(session.connection() if event == "commit" else session, event, lambda _: 1 / 0)
+
+    states, claimed = work(shop, fail)
+    failed = [WARM] if event == "commit" else []
     assert [order_id for order_id, state in enumerate(states) if state != "done"] == failed
     assert sorted(shop.points()) == [order_id for order_id in range(COUNT) if order_id not in failed]
-    assert (WARM + 1 in claimed) == (event == "before_commit")
+    assert (WARM + 1 in claimed) == (event == "commit")
 
 
 @pytest.mark.slow
@@ -135,14 +138,14 @@ def test_4_26_a_task_that_an_around_hook_cancels_does_not_start(shop):
 
 def test_4_26_a_stop_releases_the_next_task(shop):
     states, claimed = work(
-        shop, lambda session: sa.event.listen(session, "before_commit", lambda _: shop.worker.stop())
+        shop, lambda session: sa.event.listen(session.connection(), "commit", lambda _: shop.worker.stop())
     )
     assert (states, claimed[-1]) == (["done"] * (WARM + 1), WARM + 1)
     assert {(task.state, task.attempts) for task in sent(shop.queue)[WARM + 1 :]} == {("pending", 0)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("blocker", ["before_commit", "around"])
+@pytest.mark.parametrize("blocker", ["commit", "around"])
 def test_4_26_the_next_task_is_released_while_other_code_blocks(shop, blocker):
     is_blocking = threading.Event()
     was_released = []
@@ -161,8 +164,8 @@ def test_4_26_the_next_task_is_released_while_other_code_blocks(shop, blocker):
 
     def block(session):
         is_blocking.set()
-        if blocker == "before_commit":  # The keeper looks while the claim is not committed.
-            sa.event.listen(session, blocker, lambda _: time.sleep(1.5))  # Longer than the claim is held.
+        if blocker == "commit":  # The keeper looks while the claim is not committed.
+            sa.event.listen(session.connection(), blocker, lambda _: time.sleep(1.5))  # Longer than the claim is held.
 
     states, _ = work(shop, block)
     assert (states, was_released) == (["done"] * COUNT, [True])

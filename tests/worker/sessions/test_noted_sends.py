@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import Ack, App, AsyncQueue, Busy, Fenced, Misconfigured, PayloadCollision, RecoveryError, TaskRepository
+from recovery import Ack, App, Busy, Fenced, Misconfigured, PayloadCollision, RecoveryError, TaskRepository
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql, only_sqlite
@@ -253,21 +253,6 @@ def test_4_33_so_does_an_awaited_send(shop, open_queue):
     assert (run(shop, confirm.message())[0].state, mails(shop.queue)) == ("done", ["ada", "bob"])
 
 
-def test_4_33_a_wait_stores_the_rest_of_its_batch_and_keeps_the_order_of_keys(shop):
-    mail = mail_of(shop.app)
-
-    @shop.task()
-    def confirm(session):
-        mail.using(key="7").send("same key")
-        mail.send("unrelated")
-        acks = shop.app.get_queue().send_all([mail.message("awaited"), mail.using(key="7").message("same batch")])
-        mail.using(key="7").send("later")
-        shop.app.get_queue().wait(acks[0].task_id, 0)
-
-    run(shop, confirm.message())
-    assert [task.payload["to"] for task in sent(shop.queue, "mail")] == ["same key", "awaited", "same batch"]
-
-
 def test_4_33_a_rollback_drops_messages_but_a_close_does_not(shop):
     mail = mail_of(shop.app)
 
@@ -295,50 +280,19 @@ def test_4_33_a_call_in_the_session_sees_noted_messages(shop, uses_connection):
     assert mails(shop.queue) == ["ada"]
 
 
-@pytest.mark.parametrize("has_written", [False, True])
-def test_4_33_an_awaited_task_is_stored_separately(shop, backend, caplog, has_written):
-    mail = mail_of(shop.app)
-
-    @shop.task()
-    def confirm(session):
-        mail.send("discarded")
-        if has_written:
-            session.execute(sa.insert(Point).values(order_id=7))
-        shop.app.get_queue().result(mail.send("awaited").task_id, 0)
-
-    (task,) = run(shop, confirm.message())
-    is_locked = has_written and backend == "sqlite"
-    assert ("one writer" if is_locked else "TimeoutError") in task.last_error
-    assert mails(shop.queue) == ([] if is_locked else ["awaited"])
-    assert ("unless it has a message_id" in caplog.text) == (not is_locked)
-
-
-def test_4_33_a_wait_for_a_written_message_names_the_remedy(shop, caplog):
+@pytest.mark.parametrize("is_written", [False, True])
+def test_4_33_a_wait_for_a_task_of_the_same_transaction_is_refused(shop, is_written):
     mail = mail_of(shop.app).using(message_id="welcome")
 
     @shop.task()
     def confirm(session):
-        if not (ack := mail.send("ada")).duplicate:
-            shop.app.get_queue().wait(ack.task_id, 0)
+        ack = mail.send("ada")
+        assert not (is_written and ack.duplicate)
+        shop.app.get_queue().result(ack.task_id, 0)
 
-    assert run(shop, confirm.message())[0].last_error.startswith("NotFound")
-    assert "Send it with function.using(own_transaction=True)" in caplog.text
-
-
-@coroutines
-def test_4_33_an_async_function_can_await_its_task(shop, database_url):
-    mail = mail_of(shop.app)
-
-    @shop.app.task(session=True)
-    async def confirm(session):
-        ack = await mail.send_async("ada")
-        async with await AsyncQueue.open(database_url) as queue:
-            with suppress(TimeoutError):
-                await queue.wait(ack.task_id, 0)
-        return len(sent(shop.queue, "mail"))
-
-    assert run(shop, confirm.message())[0].result == 1
-    assert mails(shop.queue) == ["ada"]
+    (task,) = run(shop, confirm.message())
+    assert (task.state, task.attempts, mails(shop.queue)) == ("failed", 1, [])
+    assert "function.using(own_transaction=True)" in task.reason
 
 
 @coroutines

@@ -84,6 +84,7 @@ def test_12_2_a_key_that_stays_locked_is_passed_on_when_it_is_free(shop, request
     def recalculate(session):
         shop.queue.on(request_session).send("default", {"recovery:function": "unknown"}, key="7")
 
+    request_session.begin()  # It is the request's transaction, and not the function's.
     shop.queue.send(recalculate.using(key="7").message())
     assert [outcome.state for outcome in run_claimable(shop.queue, shop.app)] == ["done"]
     request_session.commit()

@@ -2,8 +2,8 @@
 
 import asyncio
 import multiprocessing
+import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from contextvars import copy_context
 
@@ -78,7 +78,7 @@ def test_4_31_an_app_on_another_database_sends_to_its_own(shop, new_migrated):
 @plain
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("has_written", [False, True])
-def test_4_33_a_forked_child_sends_separately(shop, backend, caplog, capfd, has_written):
+def test_4_33_a_forked_child_sends_only_in_its_own_transaction(shop, backend, caplog, capfd, has_written):
     warn_once_in_child.cache_clear()
     mail = mail_of(shop.app)
     is_locked = has_written and backend == "sqlite"
@@ -88,8 +88,10 @@ def test_4_33_a_forked_child_sends_separately(shop, backend, caplog, capfd, has_
         with pytest.raises(Misconfigured, match="forked process cannot use the session"):
             mail.on(session).send("ada")
         for to in ("bob", "cy"):
-            with pytest.raises(Misconfigured, match="one writer") if is_locked else nullcontext():
+            with pytest.raises(Misconfigured, match="own_transaction=True"):
                 mail.send(to)
+            with pytest.raises(Misconfigured, match="one writer") if is_locked else nullcontext():
+                mail.using(own_transaction=True).send(to)
         assert not caplog.records, "logging can hang if another thread was logging during the fork"
 
     @shop.task()
@@ -104,7 +106,7 @@ def test_4_33_a_forked_child_sends_separately(shop, backend, caplog, capfd, has_
 
     assert run(shop, confirm.message())[0].last_error.startswith("KeyError: 0")
     assert mails(shop.queue) == ([] if is_locked else ["bob", "cy"])
-    assert capfd.readouterr().err.count("unless it has a message_id") == (not is_locked)
+    assert capfd.readouterr().err.count("forked process cannot use the session") == 1
 
 
 @coroutines
@@ -176,8 +178,9 @@ def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, ca
 
     @shop.task()
     def confirm(session):
-        with ThreadPoolExecutor(1) as pool:
-            list(pool.map(mail.send, ["ada", "bob"]))
+        thread = threading.Thread(target=lambda: list(map(mail.send, ["ada", "bob"])))
+        thread.start()
+        thread.join()
         raise KeyError
 
     run(shop, confirm.message())
@@ -186,7 +189,7 @@ def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, ca
 
 
 @coroutines
-def test_4_33_a_send_without_await_joins_only_for_the_apps_own_functions(shop, database_url, caplog):
+def test_4_33_a_send_without_await_joins_too(shop, database_url, caplog):
     mail = mail_of(App(url=database_url, principal="post"))
     own_mail = mail_of(shop.app)
 
@@ -201,9 +204,8 @@ def test_4_33_a_send_without_await_joins_only_for_the_apps_own_functions(shop, d
         raise KeyError
 
     run(shop, confirm.message())
-    assert mails(shop.queue) == ["ada", "bob", "cy"]
-    assert caplog.text.count("sent a message without await") == 1
-    assert "(discarded 3 sent messages; own_transaction=True keeps one)" in caplog.text
+    assert mails(shop.queue) == ["cy"]
+    assert "(discarded 5 sent messages; own_transaction=True keeps one)" in caplog.text
 
 
 @pytest.mark.parametrize("opens_queue", [False, True])
@@ -234,22 +236,6 @@ def test_4_33_own_transaction_is_never_dropped():
     for use in (alert.message, alert.on(sessionmaker()()).send):
         with pytest.raises(InvalidEnvelope, match="own_transaction"):
             use("ada")
-
-
-@plain
-@pytest.mark.parametrize(("end", "warns"), [("close", True), ("commit", False), ("rollback", False)])
-def test_4_25_a_send_into_a_session_that_is_then_closed(shop, caplog, end, warns):
-    mail = mail_of(shop.app)
-
-    @shop.app.task
-    def confirm():
-        with shop.app.session() as session:
-            with session.begin_nested():
-                mail.on(session).send("ada")
-            getattr(session, end)()
-
-    run(shop, confirm.message())
-    assert ("did not commit" in caplog.text) == warns
 
 
 @pytest.mark.slow

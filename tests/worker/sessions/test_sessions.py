@@ -354,25 +354,6 @@ def test_4_26_other_mistakes_are_refused_at_the_start(queue, remote):  # noqa: F
         Worker(remote, app)
 
 
-@pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
-def test_4_25_a_transaction_that_is_left_open_is_named(shop, caplog):
-    """What a failed attempt has written neither blocks the worker, nor is committed by the next task."""
-    session = scoped_session(shop.app.session)
-
-    @shop.app.task(max_attempts=1)
-    def book(order_id):
-        session.add(Point(order_id=order_id))
-        session.flush()
-        if order_id < 3:
-            raise KeyError
-        session.commit()
-
-    assert [shop.run(book.message(order_id)).state for order_id in (1, 3)] == ["failed", "done"]
-    assert shop.points() == [3]
-    assert caplog.text.count("The function 'book' left a transaction open in its session") == 1
-    assert "session=True" in caplog.text
-
-
 @plain
 def test_4_25_a_failed_task_rolls_back_a_transaction_that_an_earlier_one_began(shop):
     session = scoped_session(shop.app.session)
@@ -391,27 +372,6 @@ def test_4_25_a_failed_task_rolls_back_a_transaction_that_an_earlier_one_began(s
     assert shop.points() == [1, 3]
 
 
-@plain
-@pytest.mark.parametrize("use", ["none", "execute", "change"])
-def test_4_25_a_failed_task_rolls_back_an_open_session_only_if_it_has_used_it(shop, use):
-    session = Session(shop.engine, autoflush=False)
-    point = Point(order_id=1)
-
-    @shop.app.task(max_attempts=1)
-    def fail():
-        if use == "execute":
-            session.execute(sa.insert(Point).values(order_id=2))
-        elif use == "change":
-            point.order_id = 2
-            session.flush()
-        raise KeyError
-
-    shop.queue.send_all([shop.app.task(lambda: session.add(point), name="add").message(), fail.message()])
-    run_claimable(shop.queue, shop.app)
-    session.commit()
-    assert shop.points() == ([1] if use == "none" else [])
-
-
 def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
     @way.task()
     def book():
@@ -424,16 +384,15 @@ def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_4_25_a_send_that_nobody_commits_gets_a_warning(shop, way, caplog, commits):
+def test_4_25_a_send_that_nobody_commits_fails_its_task(shop, way, commits):
     """A context closes the session afterwards, as Flask's does."""
     session = Session(shop.engine)
     shop.app.around(lambda: session)
     if commits:
         shop.app.around(session.begin)
     forward = way.task(name="forward")(lambda: shop.queue.on(session).send("mail", {}).ack)
-    assert shop.run(forward.message()).state == "done"
+    assert shop.run(forward.message()).state == ("done" if commits else "failed")
     assert bool(sent(shop.queue, "mail")) == commits
-    assert ("did not commit afterwards" in caplog.text) == (not commits)
 
 
 @pytest.mark.parametrize("change", ["added", "modified", "raw"])

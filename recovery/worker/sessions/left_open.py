@@ -1,0 +1,194 @@
+"""Fails a task whose changes or sends were never committed, and rolls back what its attempt has left open (4.25)."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary, WeakSet, ref
+
+import sqlalchemy as sa
+
+from recovery import handlers
+from recovery.storage.backends import NAMES, backend_of
+from recovery.storage.callers.async_sessions import proxy_of
+from recovery.worker.execution.attempt import Attempt
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session, SessionTransaction
+
+NOT_COMMITTED: Final = (
+    "the handler returned with changes or sends that were never committed, so they are lost. Call commit() after the "
+    "last of them, or rollback() to discard them. With session=True, make them in the session that the function gets"
+)
+
+
+@dataclass
+class _Use:
+    """An open transaction that a handler has begun in its own thread or asyncio task."""
+
+    beginner: ref[Attempt]
+    attempts: WeakSet[Attempt]
+    """The running attempts that have used it."""
+    write_checks: list[Callable[[], bool]] = field(default_factory=list)
+
+
+_uses: Final[WeakKeyDictionary[SessionTransaction, _Use]] = WeakKeyDictionary()
+_of_hooks: Final[WeakSet[SessionTransaction]] = WeakSet()
+"""The transactions that `around` hooks have begun. How they end is their business."""
+_senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
+"""The attempt that expects each transaction or savepoint to commit. It is global because any thread may commit."""
+
+
+def current_place() -> int:
+    """Identify the running asyncio task, or else the thread."""
+    return id(asyncio.current_task()) if asyncio._get_running_loop() else threading.get_ident()
+
+
+def listen(session_class: type[Session]) -> None:
+    """Follow the transactions of all sessions."""
+    sa.event.listen(session_class, "after_begin", _on_connection)
+    sa.event.listen(session_class, "before_attach", notice_use)
+    sa.event.listen(session_class, "before_flush", notice_use)
+    sa.event.listen(session_class, "do_orm_execute", lambda execution: notice_use(execution.session))
+    sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # An application's listener may raise.
+    sa.event.listen(session_class, "after_rollback", lambda session: _excuse(_innermost(session)))
+    sa.event.listen(session_class, "after_transaction_end", _on_end)
+
+
+def notice_begin(attempt: Attempt, transaction: SessionTransaction) -> None:
+    """Record that a session has begun a transaction in an attempt's context."""
+    if not attempt.session.places:
+        _of_hooks.add(transaction)
+    elif current_place() in attempt.session.places:
+        _uses[transaction] = _Use(ref(attempt), WeakSet([attempt]))
+
+
+def notice_use(session: Session, *_: object) -> None:
+    """Record who uses a transaction that a handler has begun, because others may share its session."""
+    transaction = session.get_transaction()
+    if transaction is None or (use := _uses.get(transaction)) is None:
+        return
+    attempt = handlers.current.get()
+    if not isinstance(attempt, Attempt):  # Nobody can tell when this code is done with it.
+        _uses.pop(transaction, None)
+    elif attempt not in use.attempts and attempt.ending is None:
+        use.attempts.add(attempt)
+        attempt.session.notice_begin(session)
+
+
+def expect_commit(attempt: Attempt, session: Session) -> None:
+    """Record that the task is not done unless the session's transaction commits, or the handler rolls it back."""
+    is_exempt = session.get_transaction() in _of_hooks or _is_bound_to_connection(session)
+    if (transaction := _innermost(session)) is not None and not is_exempt:
+        _expect(attempt, transaction)
+
+
+def _expect(attempt: Attempt, transaction: SessionTransaction) -> None:
+    attempt.session.expect_commit(transaction)
+    _senders[transaction] = ref(attempt)
+
+
+def _on_connection(_session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
+    if (use := _uses.get(transaction)) is not None and connection.dialect.name in NAMES:
+        with suppress(AttributeError):  # The queue may not know the driver.
+            backend = backend_of(connection)
+            has_written = backend.write_check(connection)
+            use.write_checks.append(lambda: backend.has_transaction(connection) and has_written())
+
+
+def _on_commit(session: Session) -> None:
+    transaction = _innermost(session)
+    if transaction is not None and (attempt := _pop_sender(transaction)) is not None:
+        attempt.session.notice_end(transaction)
+        if transaction.parent is not None:
+            _expect(attempt, transaction.parent)
+
+
+def _on_end(_session: Session, transaction: SessionTransaction) -> None:
+    _uses.pop(transaction, None)
+    if sys.exception() is not None:  # The handler sees this exception, and so knows that nothing was committed.
+        _excuse(transaction)
+
+
+def _excuse(transaction: SessionTransaction | None) -> None:
+    """Stop expecting a transaction to commit, unless the handler has returned, and so cannot know of its end."""
+    if transaction is not None and (attempt := _pop_sender(transaction)) is not None and not attempt.code.has_returned:
+        attempt.session.notice_end(transaction)
+
+
+def _pop_sender(transaction: SessionTransaction) -> Attempt | None:
+    sender = _senders.pop(transaction, None)
+    return None if sender is None else sender()
+
+
+def _innermost(session: Session) -> SessionTransaction | None:
+    return session.get_nested_transaction() or session.get_transaction()
+
+
+def _is_bound_to_connection(session: Session) -> bool:
+    """Return whether a connection's owner commits the session's transaction, perhaps after the attempt."""
+    with suppress(Exception):  # It may have no default engine, or need a Flask context to find it.
+        return isinstance(session.get_bind(), sa.Connection)
+    return False
+
+
+def _open_uses(attempt: Attempt) -> dict[Session, _Use]:
+    """Return the sessions with an open transaction that a handler has begun, and this attempt has used."""
+    while True:
+        with suppress(RuntimeError):  # Another thread of the handler has changed the set.
+            transactions = filter(None, (session.get_transaction() for session in attempt.session.begun or ()))
+            return {each.session: use for each in transactions if (use := _uses.get(each)) is not None}
+
+
+def own_sessions(attempt: Attempt) -> list[Session]:
+    """Return the sessions whose open transaction the handler has begun, and no other running attempt shares."""
+    uses = _open_uses(attempt).items()
+    return [session for session, use in uses if use.beginner() is attempt and len(use.attempts) == 1]
+
+
+def expect_commit_of_changes(session: Session, attempt: Attempt) -> None:
+    """After a handler has returned, expect one of its `own_sessions` to commit if it has changes."""
+    transaction = session.get_transaction()
+    if _is_bound_to_connection(session):
+        _uses.pop(transaction, None)  # type: ignore[arg-type]
+    elif transaction is not None and session.is_active:  # Otherwise a flush has failed, and raised.
+        has_unflushed = session.new or session.deleted or any(map(session.is_modified, session.dirty))
+        if has_unflushed or any(has_written() for has_written in _uses[transaction].write_checks):
+            _expect(attempt, transaction)
+
+
+def check_committed(attempt: Attempt) -> None:
+    """Raise Failed if a transaction that the attempt has expected to commit has not, and never will."""
+    own = own_sessions(attempt)
+    for reference in tuple(attempt.session.uncommitted or ()):
+        transaction = reference()
+        if transaction is None or not transaction.is_active or transaction.session in own:
+            raise handlers.Failed(NOT_COMMITTED, retryable=False)
+
+
+def leave_sessions(attempt: Attempt) -> list[Session]:
+    """Record that an attempt is done with its open transactions. Return the sessions that must now be rolled back."""
+    uses = _open_uses(attempt)
+    for use in uses.values():
+        use.attempts.discard(attempt)
+    return [session for session, use in uses.items() if not (use.attempts or _is_bound_to_connection(session))]
+
+
+def roll_back(session: Session) -> None:
+    """Roll back a session. It stays usable, and its objects are loaded again at their next use."""
+    with suppress(sa.exc.SQLAlchemyError):  # Its connection may be lost.
+        session.rollback()
+
+
+async def call_for_each(sessions: Collection[Session], call: Callable[[Session], None]) -> None:
+    """Call a function with each session. This suspends only for the session behind an `AsyncSession`."""
+    for session in sessions:
+        if (proxy := proxy_of(session)) is None:
+            call(session)
+        else:
+            await proxy.run_sync(call)

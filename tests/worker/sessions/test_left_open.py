@@ -1,0 +1,222 @@
+"""A task whose changes or sends were never committed fails, and leaves no transaction behind (clause 4.25)."""
+
+import asyncio
+from contextlib import contextmanager, suppress
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from recovery import App
+from recovery.testing import run_claimable
+from recovery.worker import Worker
+from tests.worker.sessions.mail import coroutines, mail_of, mails, run
+from tests.worker.sessions.shop import Point, plain
+from tests.worker.sessions.shop import shop as shop
+
+
+@pytest.fixture
+def db(shop):
+    """A helper's own session, which the tasks of a thread share."""
+    session = scoped_session(sessionmaker(shop.engine), scopefunc=lambda: None)
+    yield session
+    session.remove()
+
+
+@pytest.mark.parametrize("change", ["added", "flushed", "raw"])
+def test_4_25_uncommitted_changes_fail_the_task_and_no_other_commits_them(shop, way, db, change):
+    @way.task()
+    def book(order_id):
+        if change == "raw":
+            db.execute(sa.text("INSERT INTO points (order_id) VALUES (:id)"), {"id": order_id})
+        else:
+            db.add(Point(order_id=order_id))
+        if change == "flushed":
+            db.flush()
+        if order_id == 2:
+            raise KeyError
+        if order_id == 3:  # As the error advises.
+            db.commit()
+
+    forgetful, failing, careful = (shop.run(book.message(order_id)) for order_id in (1, 2, 3))
+    assert (forgetful.state, forgetful.attempts, failing.state, careful.state) == ("failed", 1, "pending", "done")
+    assert "never committed" in forgetful.reason
+    assert shop.points() == [3]
+
+
+@coroutines
+@pytest.mark.parametrize("is_decorated", [False, True])
+def test_4_25_an_async_session_is_judged_and_rolled_back_too(shop, is_decorated):
+    session = shop.app.session()
+
+    async def book(order_id):
+        await session.execute(sa.insert(Point).values(order_id=order_id))
+        if order_id == 2:
+            await session.commit()
+
+    function = shop.app.task((lambda order_id: book(order_id)) if is_decorated else book, name="book")
+    assert [shop.run(function.message(order_id)).state for order_id in (1, 2)] == ["failed", "done"]
+    assert shop.points() == [2]
+
+
+@plain
+@pytest.mark.parametrize(
+    "use", ["read", "lock", "no rows", "rolled back", "preview", "caught error", "duplicate", "savepoint", "exception"]
+)
+def test_4_25_a_handler_that_loses_nothing_is_done(shop, db, caplog, use):
+    shop.queue.send("mail", {"to": "ada"}, message_id="once")
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(order_id=7))
+
+    def roll_back_savepoint():
+        with suppress(KeyError), db.begin_nested():
+            shop.queue.on(db).send("mail", {"to": "bob"})
+            raise KeyError
+        db.close()
+
+    def leave_by_exception():
+        with suppress(KeyError), db():
+            shop.queue.on(db).send("mail", {"to": "bob"})
+            raise KeyError
+
+    def catch_error():
+        db.add(Point(id=1, order_id=8))
+        with suppress(sa.exc.IntegrityError):
+            db.commit()
+
+    uses = {
+        "read": lambda: db.get(Point, 1),
+        "lock": lambda: db.get(Point, 1, with_for_update=True),
+        "no rows": lambda: db.execute(sa.update(Point).where(Point.id == 2).values(order_id=8)),
+        "rolled back": lambda: (db.add(Point(order_id=8)), db.flush(), db.rollback()),
+        "preview": lambda: (db.add(Point(order_id=8)), db.flush(), db.close()),
+        "caught error": catch_error,
+        "duplicate": lambda: (shop.queue.on(db).send("mail", {"to": "ada"}, message_id="once"), db.close()),
+        "savepoint": roll_back_savepoint,
+        "exception": leave_by_exception,
+    }
+
+    @shop.app.task
+    def look():
+        uses[use]()
+
+    (task,) = run(shop, look.message())
+    assert (task.state, caplog.text, db().in_transaction()) == ("done", "", False)
+    assert (shop.points(), mails(shop.queue)) == ([7], ["ada"])
+
+
+@plain
+def test_4_25_a_session_that_has_only_read_keeps_its_objects(shop, db):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(order_id=7))
+    cache = []
+    shop.run(shop.app.task(lambda: cache.append(db.get(Point, 1)), name="load").message())
+    assert shop.run(shop.app.task(lambda: cache[0].order_id, name="use").message()).result == 7
+
+
+@plain
+@pytest.mark.parametrize(("end", "state"), [("close", "failed"), ("commit", "done"), ("rollback", "done")])
+def test_4_25_a_send_into_a_session_that_is_then_closed(shop, end, state):
+    mail = mail_of(shop.app)
+
+    @shop.app.task
+    def confirm():
+        with shop.app.session() as session:
+            with session.begin_nested():
+                mail.on(session).send("ada")
+            getattr(session, end)()
+
+    (task,) = run(shop, confirm.message())
+    assert (task.state, mails(shop.queue)) == (state, ["ada"] * (end == "commit"))
+
+
+def test_4_25_a_function_with_a_session_commits_nothing_if_a_helper_loses_its_changes(shop, db):
+    @shop.task()
+    def book(session):
+        session.add(Point(order_id=1))
+        db.add(Point(order_id=2))
+
+    task = shop.run(book.message())
+    assert (task.state, task.attempts, shop.points(), db().in_transaction()) == ("failed", 1, [], False)
+
+
+@plain
+@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("hook", ["commits", "begins", "begins and rolls back"])
+def test_4_25_a_session_that_a_hook_begins_or_commits_is_its_business(shop, db, hook, has_session):
+    @shop.app.around
+    @contextmanager
+    def unit_of_work():
+        if hook != "commits":
+            db.begin()
+        yield
+        db.rollback() if hook.endswith("back") else db.commit()
+
+    @shop.app.task(session=has_session)
+    def book(session=None):
+        db.add(Point(order_id=7))
+        if not has_session:
+            shop.queue.on(db).send("mail", {"to": "ada"})
+
+    (task,) = run(shop, book.message())
+    assert (task.state, shop.points()) == ("done", [] if hook.endswith("back") else [7])
+
+
+@plain
+@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("commits", [False, True])
+def test_4_25_flasks_session_is_judged_before_its_teardown(shop, has_session, commits):
+    flask_app = pytest.importorskip("flask").Flask("shop")
+    flask_app.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
+    flask_app.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"poolclass": sa.NullPool}
+    flask_db = pytest.importorskip("flask_sqlalchemy").SQLAlchemy(flask_app)
+    shop.app.around(flask_app.app_context)
+
+    @shop.app.task(session=has_session)
+    def book(session=None):
+        flask_db.session.add(Point(order_id=7))
+        if commits:
+            flask_db.session.commit()
+
+    task = shop.run(book.message())
+    assert (task.state, shop.points()) == (("done", [7]) if commits else ("failed", []))
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@plain
+def test_4_25_a_session_that_running_attempts_share_is_left_to_the_last(shop, db, commits):
+    """The first coroutine only reads, and ends while the second has changes in the same transaction."""
+    app = App()
+    app.queue("default", slots=2)
+    has_read, has_written, has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    @app.task
+    async def read():
+        db.get(Point, 1)
+        has_read.set()
+        await has_written.wait()
+        asyncio.get_running_loop().call_soon(has_ended.set)
+
+    @app.task
+    async def write():
+        await has_read.wait()
+        db.add(Point(order_id=7))
+        has_written.set()
+        await has_ended.wait()
+        if commits:
+            db.commit()
+
+    first, _ = shop.queue.send_all([read.message(), write.message()])
+    Worker(shop.queue, app).run(drain=True)
+    assert (shop.queue.task(first.task_id).state, db().in_transaction()) == ("done", False)
+    assert shop.points() == [7] * commits
+
+
+@plain
+def test_4_25_a_session_on_a_connection_is_committed_by_that_connection(shop):
+    with shop.engine.begin() as connection, Session(connection) as session:
+        book = shop.app.task(lambda: session.add(Point(order_id=7)), name="book")
+        task_id = shop.queue.send(book.message()).task_id
+        run_claimable(shop.queue, shop.app)
+        session.flush()
+    assert (shop.queue.task(task_id).state, shop.points()) == ("done", [7])

@@ -1,0 +1,213 @@
+"""What a function with a session does through its App is part of its transaction, or is refused (4.26 and 4.33)."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session, sessionmaker
+
+from recovery import App, Permanent, handlers
+from recovery.worker import Worker
+from tests.plugins.commands import wait_for
+from tests.worker.sessions.mail import coroutines, mail_of, mails, run
+from tests.worker.sessions.shop import Point, plain
+from tests.worker.sessions.shop import shop as shop
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_4_33_a_cancel_and_a_retry_are_part_of_the_transaction(shop, fails):
+    reminder = shop.queue.send("later", {}, key="remind-7").task_id
+    ended = shop.queue.send("later", {}).task_id
+    shop.queue.cancel(ended)
+
+    @shop.task()
+    def pay(session):
+        shop.app.get_queue().cancel(queue="later", key="remind-7")
+        shop.app.get_queue().retry(ended)
+        if fails:
+            raise Permanent("declined")
+
+    run(shop, pay.message())
+    assert shop.queue.task(reminder).state == ("pending" if fails else "cancelled")
+    assert (shop.queue.task(ended).retried_as is None) == fails
+
+
+def test_4_33_own_transaction_lets_a_cancel_outlast_the_rollback(shop):
+    reminder = shop.queue.send("later", {}).task_id
+
+    @shop.task()
+    def pay(session):
+        shop.app.get_queue(own_transaction=True).cancel(reminder)
+        shop.app.get_queue(own_transaction=True).send("mail", {"to": "ada"})
+        raise Permanent("declined")
+
+    run(shop, pay.message())
+    assert (shop.queue.task(reminder).state, mails(shop.queue)) == ("cancelled", ["ada"])
+
+
+@coroutines
+@pytest.mark.parametrize("fails", [False, True])
+def test_4_33_an_async_functions_send_through_the_queue_joins(shop, caplog, fails):
+    @shop.app.task(session=True)
+    async def confirm(session):
+        shop.app.get_queue().send("mail", {"to": "ada"})
+        if fails:
+            raise Permanent("declined")
+
+    run(shop, confirm.message())
+    assert (mails(shop.queue), "Warning" in caplog.text) == ([] if fails else ["ada"], False)
+
+
+@coroutines
+@pytest.mark.parametrize("way_to_call", ["blocking", "thread", "as advised"])
+def test_4_33_an_async_function_has_to_await_its_cancel(shop, way_to_call):
+    reminder = shop.queue.send("later", {}).task_id
+
+    @shop.app.task(session=True)
+    async def pay(session):
+        with suppress(Exception):
+            if way_to_call == "blocking":
+                shop.app.get_queue().cancel(reminder)
+            elif way_to_call == "thread":
+                await asyncio.to_thread(shop.app.get_queue().cancel, reminder)
+            else:
+                await shop.app.get_queue().on(session).cancel(reminder)
+
+    (task,) = run(shop, pay.message())
+    if way_to_call == "as advised":
+        assert (task.state, shop.queue.task(reminder).state) == ("done", "cancelled")
+    else:
+        assert (task.state, task.attempts, shop.queue.task(reminder).state) == ("failed", 1, "pending")
+        assert "await app.get_queue().on(session).cancel(...)" in task.reason
+
+
+@pytest.mark.parametrize("before", ["nothing", "change", "send"])
+def test_4_5_a_checkpoint_may_not_outlast_the_work_before_it(shop, before):
+    mail = mail_of(shop.app)
+
+    @shop.task(claim=True)
+    def load(session, claim):
+        if before == "change":
+            session.add(Point(order_id=7))
+        elif before == "send":
+            mail.send("ada")
+        shop.app.get_queue().checkpoint(claim, {"next": 8})
+
+    (task,) = run(shop, load.message())
+    assert (task.state, "NextChunk" in (task.reason or "")) == (
+        ("done", False) if before == "nothing" else ("failed", True)
+    )
+    assert (shop.points(), mails(shop.queue)) == ([], [])
+
+
+@plain
+@pytest.mark.parametrize("is_awaited", [False, True])
+@pytest.mark.parametrize("send", ["plain", "nested", "own transaction", "own session", "after its commit"])
+def test_4_33_a_send_from_a_thread_pool_says_which_transaction_it_means(shop, is_awaited, send):
+    """A refusal fails the task even if nobody looks at the job's result."""
+    mail = mail_of(App(session=shop.app.session, principal="shop"))
+
+    def job():
+        if send == "nested":
+            pool.submit(mail.send, "ada").result()
+        elif send == "own session":
+            with shop.app.session.begin() as own:
+                mail.on(own).send("ada")
+        elif send == "after its commit":
+            with shop.app.session.begin() as own:
+                sa.event.listen(own, "after_commit", lambda _: mail.send("ada"))
+        else:
+            mail.using(own_transaction=send == "own transaction").send("ada")
+
+    @shop.task()
+    def announce(session):
+        future = pool.submit(job)
+        future.result() if is_awaited else future.exception()
+        session.add(Point(order_id=7))
+
+    with ThreadPoolExecutor(2) as pool:
+        (task,) = run(shop, announce.message())
+    if send in ("plain", "nested"):
+        assert (task.state, task.attempts, shop.points(), mails(shop.queue)) == ("failed", 1, [], [])
+        assert "own_transaction=True" in task.reason
+    else:
+        assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
+
+
+@plain
+@pytest.mark.parametrize("fails", [False, True])
+def test_4_33_a_job_that_outlives_its_attempt_sends_like_any_thread(shop, fails):
+    mail = mail_of(App(session=shop.app.session, principal="shop"))
+    has_ended = threading.Event()
+
+    @shop.task()
+    def announce(session):
+        pool.submit(lambda: has_ended.wait() and mail.send("ada"))
+        if fails:
+            raise Permanent("declined")
+
+    with ThreadPoolExecutor(1) as pool:
+        run(shop, announce.message())
+        has_ended.set()
+        pool.submit(mail.send, "bob").result()
+    assert mails(shop.queue) == ["ada", "bob"]
+
+
+def test_4_26_a_listener_of_the_commit_sees_what_it_sees_in_a_request(shop):
+    mail = mail_of(shop.app)
+    seen = []
+
+    def audit(session):
+        seen.append([point.order_id for point in session.new])
+        session.add(Point(order_id=8))
+        mail.send("auditor")
+
+    @shop.task()
+    def place(session):
+        sa.event.listen(session, "before_commit", audit)
+        session.add(Point(order_id=7))
+
+    (task,) = run(shop, place.message())
+    assert (task.state, seen, shop.points(), mails(shop.queue)) == ("done", [[7]], [7, 8], ["auditor"])
+
+
+@pytest.mark.slow
+@plain
+@pytest.mark.parametrize("clock", [None])
+@pytest.mark.parametrize("style", ["begin", "commit", "flush", "asks first", "other database"])
+def test_4_14_a_cancelled_thread_is_stopped_at_its_next_commit_and_can_clean_up(shop, style):
+    app = App(session=shop.app.session)
+    app.queue("default", slots=2)
+    factory = sessionmaker(sa.create_engine("sqlite://", poolclass=sa.NullPool)) if style == "other database" else None
+    stops = []
+
+    @app.task(claim=True)
+    def load(claim):
+        shop.queue.cancel(claim.task_id)
+        wait_for(handlers.current.get().has_lost_claim)
+        with Session(shop.engine) as session:
+            try:
+                if style == "asks first":
+                    assert handlers.should_stop()
+                if style == "other database":
+                    factory().commit()
+                elif style == "begin":
+                    with session.begin():
+                        session.add(Point(order_id=1))
+                else:
+                    session.add(Point(order_id=1))
+                    if style == "flush":
+                        session.flush()
+                    session.commit()
+            except handlers.Stopped:
+                stops.append(style)
+                session.add(Point(order_id=2))
+                session.commit()
+
+    shop.queue.send(load.message())
+    Worker(shop.queue, app).run(drain=True)
+    expected = {"asks first": ([], [1]), "other database": ([], [])}
+    assert (stops, shop.points()) == expected.get(style, ([style], [2]))
