@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.encoding.canonical import canonical_json
+from recovery.model.encoding.canonical import canonical_form, canonical_json
 from recovery.model.fields import Rule
 from recovery.model.validation import encoded_json, is_text_key
 
@@ -74,7 +74,7 @@ def _encoded_values(values: object, field: str) -> str | None:
             field=field,
             limit=CARRIED_BYTES_MAX,
         )
-    return encoded_json(values, field, CARRIED_BYTES_MAX) if values else None
+    return canonical_form(encoded_json(values, field, CARRIED_BYTES_MAX)) if values else None
 
 
 CARRIED: Final = Rule(_encoded_values, {"type": "object", "additionalProperties": {"type": "string"}})

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.canonical import canonical_json
+from recovery.model.encoding.canonical import canonical_json, stored_json
+from recovery.model.encoding.details import Details
 from recovery.model.fields import shortened
 from recovery.model.inputs.finishes import CHECKPOINT_BYTES_MAX
 from recovery.model.messages import FUNCTION_KEY
@@ -53,6 +55,11 @@ def current_payload(payload: Any, checkpoint: object) -> Any:
     return payload if position is None else payload | position.arguments
 
 
+def current_details(details: Details | None, checkpoint: Any) -> Details | None:
+    """Return the details that belong to `current_payload`. A job that has begun without any goes on without."""
+    return details if checkpoint is None or position_in(checkpoint) is None else checkpoint[POSITION_KEY].get("details")
+
+
 def advanced(checkpoint: object, changes: object, fence: int) -> ChunkPosition:
     """Return the position that follows one more chunk. Raises InvalidEnvelope."""
     if not isinstance(changes, dict) or FUNCTION_KEY in changes:
@@ -74,13 +81,16 @@ def encoded_changes(changes: dict[str, Any]) -> str:
     return _encoded(changes, changes)
 
 
-def encoded_position(position: ChunkPosition) -> str:
+def encoded_position(position: ChunkPosition, details: str | None) -> str:
     """Return the checkpoint that holds a position, as JSON. Raises InvalidEnvelope if it is too large."""
     stored = {"chunks": position.chunks, "arguments": position.arguments, "fence": position.fence}
-    text = _encoded({POSITION_KEY: stored}, position.arguments)
-    # This count only explains, so it must not make a position too large.
-    unchanged = {"unchanged": position.unchanged_chunks}
-    return canonical_json({POSITION_KEY: stored | unchanged}) if position.unchanged_chunks else text
+    _encoded({POSITION_KEY: stored}, position.arguments)
+    # The rest is not the function's, so it must not make a position too large.
+    if position.unchanged_chunks:
+        stored["unchanged"] = position.unchanged_chunks
+    if details is not None:
+        stored["details"] = json.loads(details)
+    return stored_json({POSITION_KEY: stored})
 
 
 def _encoded(value: object, arguments: dict[str, Any]) -> str:

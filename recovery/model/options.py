@@ -9,6 +9,7 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.carrying import CARRIED
 from recovery.model.durations import ago
+from recovery.model.encoding.details import encoded_details
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
@@ -110,6 +111,13 @@ class Options:
     )
     carried: str | None = option(
         None, CARRIED, "The text of the sender's context variables, by name.", is_content=False, is_shown=False
+    )
+    details: str | None = option(
+        None,
+        Rule(encoded_details, {"type": "object"}),
+        "What the payload's JSON lacks, such as time zones. The Python client fills this in; leave it out otherwise.",
+        is_content=False,
+        is_shown=False,
     )
 
     def changed_options(self) -> dict[str, Any]:

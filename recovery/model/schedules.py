@@ -120,6 +120,7 @@ def checked_schedule(
         checked.tenant = None
     times.next_after(time.time())
     options = {name: value for name, value in checked.changed_options().items() if name not in OPTION_COLUMNS}
+    details = options.pop("details", None)
     return {
         "name": name,
         "cron": times.expression,
@@ -127,5 +128,7 @@ def checked_schedule(
         "missed": missed,
         "overlap": overlap,
         "options": canonical_json(options),
-        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", *OPTION_COLUMNS)},
+        "payload": checked.canonical_payload(),
+        "details": details and f"[{checked.payload},{details}]",
+        **{field: getattr(checked, field) for field in ("sender", "queue", "reply_to", *OPTION_COLUMNS)},
     }

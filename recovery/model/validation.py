@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any, Final, TypeGuard
 
 from recovery.errors import InvalidEnvelope, RecoveryError
-from recovery.model.encoding.canonical import canonical_json
+from recovery.model.encoding.canonical import stored_json
 from recovery.model.encoding.conversion import Conversion, is_model
 from recovery.model.messages import DEFAULT_QUEUES, as_seconds
 
@@ -127,7 +127,7 @@ def checked_delay(value: object, field: str = "delay") -> float:
 
 
 def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool = False) -> str:
-    """Serialize a value as canonical JSON.
+    """Serialize a value as JSON for storage. Its dicts keep their order.
 
     Raises InvalidEnvelope if it contains unsupported types, or exceeds the size or depth limits (clauses 2.3 and 2.4).
     """
@@ -135,7 +135,7 @@ def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool 
         value = without_models(value, field, is_payload=is_payload)
         if _check_json(value, field, bytes_max):
             raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
-    text = canonical_json(value)
+    text = stored_json(value)
     try:
         size_bytes = len(text.encode())
     except UnicodeEncodeError:

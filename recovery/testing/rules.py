@@ -81,7 +81,7 @@ def terminal_has_one_reply(run: Evidence) -> Findings:
 
 
 def reply_says_the_state(run: Evidence) -> Findings:
-    """Check that each delivered reply is the canonical JSON of its task's id, state and result [7.1, 7.4]."""
+    """Check that each delivered reply is the JSON of its task's id, state and result [7.1, 7.4]."""
     for task_id, reply in run.reply_by_task.items():
         receipt = run.receipt_by_id.get(f"reply:{task_id}")
         task = run.task_by_id.get(task_id)
@@ -91,7 +91,7 @@ def reply_says_the_state(run: Evidence) -> Findings:
             # The reply of a task in a chain has additional fields.
             if run.message_by_id.get(task_id, {}).get("root") is not None:
                 expected = json.loads(receipt["payload"]) | expected
-            if receipt["payload"] != canonical(expected):
+            if canonical(json.loads(receipt["payload"])) != canonical(expected):
                 yield f"reply {task_id}", "what was delivered differs from the end of the task"
 
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from recovery import handlers
-from recovery.app.task_functions import UnknownArgumentError
 from recovery.errors import InvalidEnvelope
 from recovery.model.chunks import position_in, repeats
+from recovery.model.encoding.unknown_fields import UnknownArgumentError
 from recovery.model.exchange import TRIAL_SECONDS, Action, Update
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
@@ -162,9 +162,9 @@ class Decider:
         if isinstance(attempt, MergedCall):
             return attempt.divide_result(result, self._of_part)
         if isinstance(result, handlers.NextChunk):
-            changes = attempt.callee.changes_of(result)
+            changes, details = attempt.callee.changes_of(result, attempt.claim)
             _warn_unless_advancing(attempt, result, changes)
-            return endings.next_chunk(attempt.claim, changes, result.delay_seconds)
+            return endings.next_chunk(attempt.claim, changes, details, result.delay_seconds)
         if attempt.callee.batch is not None:
             result = values_of(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)

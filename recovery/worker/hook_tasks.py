@@ -16,7 +16,8 @@ from recovery.app.application import App, FunctionRoutes, Route
 from recovery.app.task_functions import TaskFunction
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Failed
-from recovery.model.chunks import current_payload
+from recovery.model.chunks import current_details, current_payload
+from recovery.model.encoding.details import Details
 from recovery.model.exchange import HOOK_QUEUE_SUFFIX
 from recovery.model.messages import Claim, Task
 from recovery.queue import Queue, database_runtime
@@ -177,21 +178,21 @@ def _hooks_of(function: object) -> tuple[AbandonedHook, ...]:
 def _task_function(app: App, hook: AbandonedHook, parser: TaskFunction[..., ..., Any] | None) -> Callable[..., Any]:
     """Return a function that takes a claim, perhaps a session, and a task's id, and calls the hook with that task."""
 
-    def call_hook(session: Sequence[object], task: Task) -> Any:
+    def call_hook(session: Sequence[object], task: Task, details: Details | None) -> Any:
         if parser is not None:
-            return hook.function(*session, replace(task, payload=parser._as_received(task.payload)))
+            return hook.function(*session, replace(task, payload=parser._as_received(task.payload, details)))
         hook_depth.set(str(depth_in(task.carried) + 1))
         return hook.function(*session, task)
 
     def call(claim: Claim, *session: object, task_id: str) -> Any:
-        task = _still_abandoned(app.get_queue(), claim, task_id)
-        answer = task and call_hook(session, task)
+        abandoned = _still_abandoned(app.get_queue(), claim, task_id)
+        answer = abandoned and call_hook(session, *abandoned)
         return answer if inspect.iscoroutine(answer) else None
 
     async def call_async(claim: Claim, *session: object, task_id: str) -> None:
         queue = app.get_queue()
-        if task := await app.database.outside_loop(queue, lambda: _still_abandoned(queue, claim, task_id)):
-            await call_hook(session, task)
+        if abandoned := await app.database.outside_loop(queue, lambda: _still_abandoned(queue, claim, task_id)):
+            await call_hook(session, *abandoned)
 
     function: Any = call_async if inspect.iscoroutinefunction(hook.function) else call
     names = ("claim", "session", "task_id") if hook.options.get("session") else ("claim", "task_id")
@@ -200,12 +201,15 @@ def _task_function(app: App, hook: AbandonedHook, parser: TaskFunction[..., ...,
     return function  # type: ignore[no-any-return]
 
 
-def _still_abandoned(queue: Queue, claim: Claim, task_id: str) -> Task | None:
-    """Return the task that a hook task is about, or None if it was retried or resolved meanwhile."""
+def _still_abandoned(queue: Queue, claim: Claim, task_id: str) -> tuple[Task, Details | None] | None:
+    """Return the task that a hook task is about and its details, or None if it was retried or resolved meanwhile."""
     if claim.message_id != hook_message_id(task_id, claim.function or ""):
         raise Failed("only a worker can send the task of an on_abandoned hook", retryable=False)
     if (task := queue.task(task_id)) is None:
         raise Failed("the abandoned task was deleted before its hook could run", retryable=False)
     if task.retried_as is not None or task.resolved_at is not None:
         return None
-    return replace(task, payload=current_payload(task.payload, database_runtime(queue).checkpoint_of_task(task_id)))
+    runtime = database_runtime(queue)
+    checkpoint = runtime.checkpoint_of_task(task_id)
+    details = current_details(runtime.details_of_task(task_id), checkpoint)
+    return replace(task, payload=current_payload(task.payload, checkpoint)), details

@@ -56,7 +56,8 @@ def test_2_3_2_9_and_2_11_any_payload(backend, queue):
         assert task.fingerprint == f"v1:{hashlib.sha256(canonical(fields).encode()).hexdigest()}"
         delivery = queue.claim_reply("d")
         reply = {"kind": "result", "result": result, "status": "done", "task_id": task_id}
-        assert (delivery.payload, queue.settle(delivery, delivered=True)) == (canonical(reply), "sent")
+        in_order = json.dumps(reply, separators=(",", ":"), ensure_ascii=False)
+        assert (delivery.payload, queue.settle(delivery, delivered=True)) == (in_order, "sent")
 
     check()
 

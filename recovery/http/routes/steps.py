@@ -73,6 +73,7 @@ NAME: Final = checked_by(KEY, checked_text)
 STEP_NAME: Final = NAME.described("The name by which later runs find the step.")
 ARGUMENTS: Final = NAME.described("For `once`, a hash of its arguments. For a call, its task function.")
 IS_CLEANUP: Final = FLAG.described("Whether the handler is handling an exception.")
+HAS_DETAILS: Final = FLAG.described("Whether the handler got its arguments with the `details` of its claim.")
 STEP_ITEM: Final = routes.named("StepItem", schema_of(StepItem))
 
 
@@ -112,7 +113,12 @@ FIELDS_BY_KIND: Final[dict[str, Fields]] = {
         "expires_in": EXPIRES_IN,
     },
 }
-IDENTITY: Final[Fields] = {"step_name": STEP_NAME, "arguments": ARGUMENTS, "is_cleanup": IS_CLEANUP}
+IDENTITY: Final[Fields] = {
+    "step_name": STEP_NAME,
+    "arguments": ARGUMENTS,
+    "is_cleanup": IS_CLEANUP,
+    "has_details": HAS_DETAILS,
+}
 KEPT: Final = checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=-1)).described(
     "The negative number of a step kept by a retry. That step, of any kind, is used instead of a new one."
 )
@@ -135,6 +141,7 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
         raise Problem(422, f"step must be an object whose kind is one of {', '.join(FIELDS_BY_KIND)}.", "step")
     values = read_strictly({**HEAD, **fields, **IDENTITY}, item, context)
     step = replace(build(values, claim, context), is_cleanup=values.get("is_cleanup", False))
+    step = replace(step, has_details=values.get("has_details", False))
     return replace(step, name=values.get("step_name"), arguments=values.get("arguments"))
 
 
@@ -242,11 +249,12 @@ def add_once(
     arguments: Annotated[str | None, ARGUMENTS] = None,
     is_cleanup: Annotated[bool, IS_CLEANUP] = False,
     is_uncommitted: Annotated[bool, FLAG.described("Whether the function left uncommitted changes.")] = False,
+    has_details: Annotated[bool, HAS_DETAILS] = False,
 ) -> Response:
     """Store the result of a `task.once()` call, so that its function is not called again. Safe to repeat."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
     step = replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup, is_uncommitted=is_uncommitted)
-    context.queue.runtime.add_once(claim, step)
+    context.queue.runtime.add_once(claim, replace(step, has_details=has_details))
     return Response(status_code=204)
 
 

@@ -6,11 +6,14 @@ so their keys must be renamed before validation.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import is_dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+
+_Names = Callable[[type], dict[str, str]]
+_cached: Final[Callable[[_Names], _Names]] = lru_cache(maxsize=1_024)
 
 
 class _Field(NamedTuple):
@@ -54,9 +57,22 @@ def with_input_names(value: Any, kind: Any) -> Any:
     return _renamed(value, kind) if origin is None and isinstance(kind, type) else value
 
 
+@_cached
 def attribute_names(kind: type) -> dict[str, str]:
     """Map the JSON keys of a model to its attribute names, such as `userId` to `user_id`."""
-    return {key: field.name for field in _fields(kind) for key in (field.output_name, *field.input_names)}
+    names = {key: field.name for field in _fields(kind) for key in (field.output_name, *field.input_names)}
+    return {key: name for name, key in output_names(kind).items()} | names
+
+
+@_cached
+def output_names(kind: type) -> dict[str, str]:
+    """Map the attribute names of a model or a dataclass to their JSON keys. Omit the fields that JSON never has."""
+    if is_dataclass(kind) and not hasattr(kind, "__pydantic_fields__"):
+        return {field.name: field.name for field in fields(kind)}
+    declared = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", None)
+    if not isinstance(declared, dict):
+        return {}
+    return {field.name: field.output_name for field in _fields(kind) if not declared[field.name].exclude}
 
 
 def _renamed(value: Any, kind: type) -> Any:

@@ -8,18 +8,20 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, datetime
-from functools import lru_cache, reduce
+from functools import cached_property, lru_cache, reduce
 from operator import or_
 from types import GenericAlias, NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from recovery.errors import Misconfigured
 from recovery.model.encoding.aliases import has_aliases, with_input_names
-from recovery.model.encoding.canonical import canonical_json
-from recovery.model.encoding.comparison import field_names, first_difference, is_mapped
+from recovery.model.encoding.binary import BYTES_KEY, with_bytes
+from recovery.model.encoding.canonical import canonical_json, stored_json
+from recovery.model.encoding.comparison import Loss, changes, field_names, first_difference, is_mapped
 
 PASS_THE_ID: Final = "Pass the id of the row instead, and load it in the function."
 PROBLEMS_MAX: Final = 10
@@ -71,10 +73,12 @@ class Reader:
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation
         self._adapter = None if _is_json_type(annotation) else _new_adapter(annotation)
+        self.converts = self._adapter is not None
+        """False for a plain JSON type, whose values `read` returns unchanged."""
         self._has_aliases = has_aliases(annotation)
         self.is_encrypted = self._adapter is not None and has_encryption_mark(self._adapter.core_schema)
 
-    def read(self, value: Any) -> Any:
+    def read(self, value: Any, *, sorts_keys: bool = False) -> Any:
         """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
         if self._adapter is None:
             if (location := _mismatch_location(value, self.annotation)) is not None:
@@ -84,8 +88,13 @@ class Reader:
 
         if self._has_aliases:
             value = with_input_names(value, self.annotation)
+        text = canonical_json(value) if sorts_keys else stored_json(value)
         try:
-            return self._adapter.validate_json(canonical_json(value))  # Strict models parse dates only from JSON.
+            if BYTES_KEY not in text:
+                return self._adapter.validate_json(text)  # Strict models parse dates only from JSON.
+            with suppress(Exception):  # If the type accepts the object, then it does not stand for bytes.
+                return self._adapter.validate_json(text)
+            return self._adapter.validate_python(with_bytes(value), strict=False)
         except pydantic.ValidationError as error:
             problems = error.errors()[:PROBLEMS_MAX]
         # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.
@@ -114,32 +123,30 @@ class Reader:
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
             return value
 
+    @cached_property
     def has_serializer(self) -> bool:
-        """Return whether `dump` has a serializer for some part of a value, which can make a large value small."""
-        return self._adapter is not None and _names_serializer(self._adapter.core_schema)
+        """Whether `dump` has a serializer for some part of a value, which can make a large value small."""
+        parts = () if self._adapter is None else _schema_parts(self._adapter.core_schema)
+        return any(isinstance(part, dict) and "serialization" in part for part in parts)
 
 
 def has_encryption_mark(described: object) -> bool:
     """Return whether an annotation or a pydantic schema has `Encrypted`. Only a schema shows the fields of a class."""
+    return any(isinstance(part, EncryptionMark) for part in _schema_parts(described))
+
+
+def _schema_parts(described: object) -> Iterator[object]:
     parts = [described]
     seen = set()  # A schema includes defaults and other values of the application, which may contain themselves.
     for part in parts:  # The list grows during the loop.
-        if isinstance(part, EncryptionMark):
-            return True
         if id(part) in seen:
             continue
         seen.add(id(part))
+        yield part
         if isinstance(part, dict):
             parts += part.values()
         else:
             parts += part if isinstance(part, list | tuple) else get_args(part)
-    return False
-
-
-def _names_serializer(schema: object) -> bool:
-    if isinstance(schema, dict):
-        return "serialization" in schema or any(map(_names_serializer, schema.values()))
-    return isinstance(schema, list | tuple) and any(map(_names_serializer, schema))
 
 
 def _is_unknown_part(rule: str, value: Any) -> bool:
@@ -166,13 +173,14 @@ def lost_field(model: Any, plain: Any) -> str | None:
     Otherwise, name the part that changed, for use in an error message: `its field price`.
     """
     try:
-        canonical_json(plain).encode()
+        stored_json(plain).encode()
     except (TypeError, ValueError, RecursionError):  # JSON validation reports this later (clause 2.3).
         return None
     if (reader := _reader_of(type(model))) is None:  # type: ignore[arg-type]
         return None
     try:
-        if (difference := first_difference(model, reader.read(plain))) is None:
+        lost = (change for change in changes(model, reader.read(plain)) if change.loss in (None, Loss.PRIVATE))
+        if (difference := next(lost, None)) is None:
             return None
         path = difference.path[1:] if difference.path.startswith(".") else ""
     except MismatchError as mismatch:
@@ -345,8 +353,10 @@ def _adapter_with_dates(annotation: Any) -> Any:
         return None
     has_definitions = schema["type"] == "definitions"
     schema = schema | {"schema": schema["schema"]["items_schema"]} if has_definitions else schema["items_schema"]
+    validator = SchemaValidator(schema)
     return SimpleNamespace(
-        validate_json=SchemaValidator(schema).validate_json,
+        validate_json=validator.validate_json,
+        validate_python=validator.validate_python,
         dump_python=SchemaSerializer(schema).to_python,
         core_schema=schema,
     )

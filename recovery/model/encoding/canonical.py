@@ -13,10 +13,13 @@ from typing import Final
 FINGERPRINT_VERSION: Final = "v1"
 REPLY_PREFIX: Final = "reply:"
 NOTICE_PREFIX: Final = "question:"
+CALL_PREFIX: Final = "recovery:call:"
+"""The prefix of the message id of a call or question. `TASK:STEP:ITEM` follows it."""
 RETRY_PREFIX: Final = "recovery:retry:"
 OWN_ID_AT: Final = len(RETRY_PREFIX) + 65
 """The offset of the original message id within a retry's message id, `recovery:retry:TASK_ID:ORIGINAL_ID`."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
+_ORDERED_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 def canonical_json(value: object) -> str:
@@ -27,6 +30,23 @@ def canonical_json(value: object) -> str:
         return "null"
     # `encode` takes ten times as long for a number.
     return repr(value) if type(value) in (int, float) else _ENCODER.encode(value)
+
+
+def stored_json(value: object) -> str:
+    """Serialize a value like `canonical_json`, but keep the order of its dicts."""
+    return _ORDERED_ENCODER.encode(value) if type(value) in (dict, list) else canonical_json(value)
+
+
+def canonical_form(text: str) -> str:
+    """Convert a stored JSON text to canonical JSON."""
+    return canonical_json(json.loads(text))
+
+
+def is_same_json(first: str | None, second: str | None) -> bool:
+    """Return whether two stored JSON texts differ at most in the order of their keys."""
+    if first is None or second is None or first == second:
+        return first == second
+    return len(first) == len(second) and canonical_form(first) == canonical_form(second)
 
 
 def content_hash(text: str) -> str:
@@ -75,9 +95,9 @@ def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
 
 
 def reply_payload(task_id: str, state: str, result: str, **chain: str | None) -> str:
-    """Build the payload of a reply as canonical JSON (clauses 7.1 and 7.4).
+    """Build the payload of a reply as JSON (clauses 7.1 and 7.4).
 
-    `result` is the task's result or failure reason, already as canonical JSON. `chain` adds the ids of related tasks,
+    `result` is the task's result or failure reason, already as JSON. `chain` adds the ids of related tasks,
     such as `root=...`.
     """
     others = "".join(f'"{name}":"{chain[name]}",' for name in sorted(chain) if chain[name] is not None)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from enum import Enum
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 ANY_KEY: Final = "[...]"
 """The placeholder for a dict key in a path. The real key is hidden, because it may be secret."""
@@ -15,15 +17,11 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """The warnings for small details that are lost when a value is sent as JSON.
+    """What a value can lose when it is sent as JSON, although its fields stay equal. Each has a text for the sender."""
 
-    For example, a datetime loses its time zone but keeps its UTC offset, so it still equals the original.
-    """
-
-    ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
+    ZONE = "loses its time zone, and keeps only the offset. To keep the zone, use zoneinfo.ZoneInfo"
     ENUM = "arrives as the value of its enum. Annotate it with the enum, or send its .value"
-    ORDER = "is an OrderedDict, but arrives with its keys sorted. To keep the order, send a list of pairs"
-    UNSET = "arrives with all its fields set. If you rely on exclude_unset, send model_dump(exclude_unset=True) instead"
+    PRIVATE = "is a private attribute, which JSON does not keep. Make it a field, or reset it to its default"
 
 
 class Change(NamedTuple):
@@ -43,18 +41,22 @@ def changes(sent: Any, arrived: Any) -> Iterator[Change]:
     if sent is arrived:
         return
     if (members := _members(sent, arrived)) is not None:
-        if isinstance(sent, OrderedDict) and list(map(_comparison_key, sent)) != list(map(_comparison_key, arrived)):
-            yield Change("", sent, arrived, Loss.ORDER)
-        if _is_partial_update(sent) and sent.model_fields_set != arrived.model_fields_set:
-            yield Change("", sent, arrived, Loss.UNSET)
+        for name in _lost_private_attributes(sent, arrived):
+            yield Change(f".{name}", sent, arrived, Loss.PRIVATE)
         for step, *pair in members:
             yield from (change._replace(path=step + change.path) for change in changes(*pair))
-    elif (sent == arrived) is not True and not (_is_aware(sent) and _comparison_key(sent) == _comparison_key(arrived)):
+    elif not is_equal(sent, arrived) and not (_is_aware(sent) and _comparison_key(sent) == _comparison_key(arrived)):
         yield Change("", sent, arrived)
     elif isinstance(sent, Enum) and not isinstance(arrived, Enum):
         yield Change("", sent, arrived, Loss.ENUM)
-    elif _has_zone(sent) and not _has_zone(arrived):
+    elif _has_zone(sent) and not _has_zone(arrived) and not isinstance(sent.tzinfo, ZoneInfo):
         yield Change("", sent, arrived, Loss.ZONE)
+
+
+def is_equal(first: Any, second: Any) -> bool:
+    """Compare two values. An array, whose comparison gives another array, equals nothing."""
+    answer = first == second
+    return bool(answer) if isinstance(first, float | str) else answer is True  # numpy's scalars have their own bool.
 
 
 def first_difference(sent: Any, arrived: Any) -> Change | None:
@@ -83,9 +85,14 @@ def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
 
 def field_names(value: Any) -> list[str] | None:
     """Return the field names of a dataclass instance or a pydantic model, or None for any other value."""
-    if is_dataclass(type(value)):
-        return [member.name for member in fields(value) if member.init or member.compare]
-    declared = getattr(type(value), "model_fields", None)
+    return _field_names_of(type(value))  # type: ignore[arg-type]
+
+
+@lru_cache(maxsize=1_024)
+def _field_names_of(kind: type) -> list[str] | None:
+    if is_dataclass(kind):
+        return [member.name for member in fields(kind) if member.init or member.compare]
+    declared = getattr(kind, "model_fields", None)
     return list(declared) if isinstance(declared, dict) else None
 
 
@@ -129,10 +136,16 @@ def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
     return pairs + [(ANY_KEY, sent[key], arrived[other]) for _, key, other in pairs if isinstance(sent, dict)]
 
 
-def _is_partial_update(value: Any) -> bool:
-    """Return whether a value is a pydantic model whose fields all default to None, as in a PATCH request."""
-    declared = getattr(type(value), "model_fields", None)
-    return isinstance(declared, dict) and all(field.default is None for field in declared.values())
+def _lost_private_attributes(sent: Any, arrived: Any) -> Iterator[str]:
+    """Yield the private attributes of a model that have another value than their default, and would lose it."""
+    for name, declared in getattr(type(sent), "__private_attributes__", {}).items():
+        value = getattr(sent, name, declared.default)
+        if declared.default_factory is not None or value is declared.default or is_equal(value, declared.default):
+            continue
+        # Without a default, the model itself may set it to something new, such as a lock.
+        has_default = type(declared.default).__name__ != "PydanticUndefinedType"
+        if not hasattr(arrived, name) or (has_default and not is_equal(value, getattr(arrived, name))):
+            yield name
 
 
 def _comparison_key(value: Any) -> Any:

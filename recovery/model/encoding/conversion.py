@@ -19,7 +19,8 @@ from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.annotations import lost_field, serialize_by_class
-from recovery.model.encoding.comparison import field_names, mapped_objects
+from recovery.model.encoding.binary import dumped_with_binary, has_binary
+from recovery.model.encoding.comparison import field_names, is_equal, mapped_objects
 from recovery.model.encoding.sets import with_sorted_sets
 from recovery.model.messages import Envelope, Message
 
@@ -66,7 +67,12 @@ class Conversion:
         if hasattr(type(value), "__pydantic_serializer__"):
             for row in mapped_objects(value) if "sqlmodel" in sys.modules else ():
                 self._load_row(row)
-            return with_sorted_sets(self._dumped(value), value)
+            try:
+                return self._dumped(value)
+            except InvalidEnvelope:
+                if not (self._must_arrive and has_binary(value)):
+                    raise
+            return dumped_with_binary(self._dumped, value)
         if is_model(value):
             self._load_row(value)
             value = {member.name: getattr(value, member.name, None) for member in fields(value)}
@@ -103,12 +109,26 @@ class Conversion:
         """Serialize a pydantic model to a JSON value that the model can parse again."""
         # Suppress pydantic's own warnings and error messages, because they would quote values.
         try:
-            return model.__pydantic_serializer__.to_python(
+            plain = model.__pydantic_serializer__.to_python(
                 model, mode="json", by_alias=True, round_trip=True, warnings=False
             )
         except Exception as error:  # noqa: BLE001 - a serializer may raise anything
             problem = f"{type(model).__name__} that cannot be converted to JSON ({type(error).__name__})"
+        else:
+            return with_sorted_sets(plain, model)
         raise InvalidEnvelope(f"{self._field} has a {problem}. Its model_dump_json() shows why.", field=self._field)
+
+
+class BaseTypeConversion(Conversion):
+    """Also converts a subclass of a JSON type, such as a `Counter`, if it equals its plain value."""
+
+    def _form(self, value: Any) -> Any:
+        value = _json_form(value)
+        if isinstance(value, dict):
+            items = {str.__str__(key) if isinstance(key, str) else key: item for key, item in value.items()}
+            return items if is_equal(value, items) else value
+        plain = list(value) if isinstance(value, list) else _base_scalar(value)
+        return plain if is_equal(value, plain) else value
 
 
 class LooseConversion(Conversion):
@@ -124,9 +144,8 @@ class LooseConversion(Conversion):
         value = _json_form(value)
         if value is None or isinstance(value, bool | Iterator | Envelope | Message):
             return value
-        for kind, exact in ((str, str.__str__), (int, int.__int__), (float, float.__float__)):
-            if isinstance(value, kind):
-                return exact(value)  # type: ignore[arg-type]
+        if isinstance(value, str | int | float):
+            return _base_scalar(value)
         if isinstance(value, bytes | bytearray | memoryview):
             return self._text(bytes(value))
         if isinstance(value, Mapping):
@@ -142,10 +161,17 @@ class LooseConversion(Conversion):
         with suppress(UnicodeDecodeError):
             return data.decode()
         raise InvalidEnvelope(
-            f"{self._field} has bytes that are not text in UTF-8. Annotate binary data as pydantic.Base64Bytes, or "
-            "store it in a row of your own, and send its id.",
+            f"{self._field} has bytes that are not text in UTF-8. Annotate them as bytes in an argument, or as "
+            "pydantic.Base64Bytes in a result.",
             field=self._field,
         )
+
+
+def _base_scalar(value: Any) -> Any:
+    for kind, exact in ((bool, bool), (str, str.__str__), (int, int.__int__), (float, float.__float__)):
+        if isinstance(value, kind):
+            return exact(value)  # type: ignore[arg-type]
+    return value
 
 
 def _json_form(value: Any) -> Any:

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import is_dataclass
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from recovery.model.encoding.aliases import attribute_names
+from recovery.model.encoding.members import json_objects
 from recovery.model.validation import is_text_key
+
+
+class UnknownArgumentError(Exception):
+    """An argument contains a field, an enum member or a time zone that this worker does not know.
+
+    `part` describes it, and `remedy` suggests a fix. Both are safe to log.
+    """
+
+    def __init__(self, part: str, remedy: str) -> None:
+        super().__init__(part)
+        self.part = part
+        self.remedy = remedy
 
 
 def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
@@ -15,25 +27,21 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
     For example, if an order has no `coupon` field, parsing `{"coupon": "X"}` gives `("coupon", "X", order)`.
     """
-    if getattr(type(value), "__pydantic_root_model__", False):
-        value = value.root
-    if type(plain) is list and isinstance(value, list | tuple):
-        pairs = list(zip(plain, value, strict=False))
-    elif type(plain) is not dict:
-        return
-    elif isinstance(value, dict) and len(value) == len(plain):  # Its keys may have become numbers or dates.
-        items = (plain[key] for key in sorted(plain))  # `value` was parsed from JSON with sorted keys.
-        pairs = list(zip(items, value.values(), strict=True)) if value.keys() != plain.keys() else []
-        pairs = pairs or [(item, value[key]) for key, item in plain.items()]
-    elif isinstance(value, dict) or is_dataclass(value) or hasattr(value, "__pydantic_fields_set__"):
-        members = value if isinstance(value, dict) else _attributes(value, plain)
-        yield from [(key, item, value) for key, item in plain.items() if key not in members]
-        pairs = [(item, members[key]) for key, item in plain.items() if key in members]
-    else:
-        return
-    for item, member in pairs:
-        if type(item) in (list, dict):
-            yield from dropped_fields(item, member)
+    for _, data, owner in json_objects(plain, value):
+        if not isinstance(owner, Mapping):
+            names = attribute_names(type(owner))
+            yield from [
+                (key, item, owner) for key, item in data.items() if key not in names and not hasattr(owner, key)
+            ]
+        elif len(owner) != len(data):
+            yield from [(key, item, owner) for key, item in data.items() if key not in owner]
+
+
+def restore_order(plain: Any, value: Any) -> None:
+    """Give each `TypedDict` the order of its JSON. pydantic gives it the order of its declaration."""
+    for _, data, owner in json_objects(plain, value):
+        if type(owner) is dict and list(owner) != list(data) and owner.keys() == data.keys():
+            owner.update({key: owner.pop(key) for key in data})
 
 
 def restore_dropped_keys(plain: Any, value: Any) -> bool:
@@ -51,8 +59,3 @@ def _has_text_keys(value: object) -> bool:
 def is_field_name(key: object) -> bool:
     """Return whether a payload key looks like a Python identifier and not like user data. Such a key is safe to log."""
     return isinstance(key, str) and key.isidentifier() and is_text_key(key)
-
-
-def _attributes(value: Any, keys: dict[str, Any]) -> dict[str, Any]:
-    names = attribute_names(type(value))
-    return {key: getattr(value, names.get(key, key)) for key in keys if hasattr(value, names.get(key, key))}

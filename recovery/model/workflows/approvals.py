@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.encoding.canonical import CALL_PREFIX
 from recovery.model.encoding.display import escape_multiline, quoted_text
 from recovery.model.messages import Approval, Task
 from recovery.model.secrets import masked_for_approval
 from recovery.model.validation import TIME_MAX, checked_seconds, is_text_key
-from recovery.model.workflows.steps import CALL_PREFIX
 
 YES: Final = "yes"
 NO: Final = "no"

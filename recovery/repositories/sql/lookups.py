@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -15,7 +16,7 @@ from recovery.model.encoding.canonical import retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, is_among
-from recovery.repositories.sql.queries import any_open, as_task, tasks_by_id
+from recovery.repositories.sql.queries import any_open, as_task, details_column, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.storage.clock import NOW_ONCE
 
@@ -120,6 +121,11 @@ class LookupSql(Sql):
         is_trusted = not isinstance(by, AuthContext) or sender in self.settings.operators
         is_task_id = identity in senders and (is_trusted or senders[identity] == sender)
         return own_id if own_id in senders and not is_task_id else identity
+
+    def details(self, task_id: str) -> Any:
+        """Return the details that a claim of this task would have."""
+        query = sa.select(details_column(self.tables)).where(self.tables.inbox.c.task_id == task_id)
+        return json.loads(self.execute(query).scalar() or "null")
 
     def stored(self, task_id: str) -> StoredTaskRow | None:
         """Return the row of a task, with its message and its result, or None."""

@@ -126,11 +126,21 @@ def with_messages(tables: Tables, rows: sa.Subquery) -> sa.Select[Any]:
     inbox = tables.inbox
     checkpoints = tables.checkpoints
     message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, inbox.c.payload, checkpoints.c.data)
-    columns = [(rows if name in tables.tasks.c else inbox).c[name] for name in CLAIMED_COLUMNS if name != "budget_usd"]
+    names = [name for name in CLAIMED_COLUMNS if name not in ("budget_usd", "details")]
+    columns = [*((rows if name in tables.tasks.c else inbox).c[name] for name in names), details_column(tables)]
     budget = (inbox.c.root, budget_column(tables, rows.c.budget_usd))
     claimed = sa.select(*columns, *message, *budget, NOW.label("now"))
     claimed = claimed.join_from(rows, inbox, is_same(inbox.c.number, rows.c.number))
     return claimed.outerjoin(checkpoints, is_same(checkpoints.c.number, rows.c.number))
+
+
+def details_column(tables: Tables) -> sa.Label[Any]:
+    """Build an SQL column with a message's details, or NULL if its workflow has taken steps without them."""
+    inbox = tables.inbox
+    steps = tables.steps
+    of_task = sa.select(steps.c.has_details.is_(None)).where(steps.c.number == inbox.c.number).correlate(inbox)
+    began_without = first_by(of_task, steps.c.step, steps.c.item).scalar_subquery()
+    return sa.case((inbox.c.details.is_(None) | began_without, sa.null()), else_=inbox.c.details).label("details")
 
 
 def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any) -> Claim:
@@ -140,6 +150,7 @@ def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any
     options = {name: getattr(row, name) for name in _NAMED_IN_CLAIM}
     options["has_default_attempts"] = bool(row.has_default_attempts)
     options["carried"] = decoded_values(options["carried"])
+    options["details"] = options["details"] and json.loads(options["details"])
     return _new_claim(
         row.task_id, owner, row.fence + 1, row.attempts + 1, payload, lease_until, row.deadline, *message, **options
     )

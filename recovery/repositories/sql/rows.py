@@ -131,6 +131,7 @@ class StoredTaskRow(NamedTaskRow):
     title: str | None
     keep: float | None
     carried: str | None
+    details: str | None
     priority: int
     received_at: float
     key_taken_at: float | None

@@ -24,10 +24,12 @@ BOOKKEEPING: Final = frozenset(
         *("tasks.isolated_at", "tasks.key_taken_at", "tasks.has_default_attempts", "tasks.burst_at"),
         *("tasks.first_due_at", "task_steps.taken_at", "task_schedules.declared_at"),
         *("tokens.rate_used", "tokens.rate_used_at", "tasks.seen_available_at", "task_limits.last_turns"),
-        "tasks.chunks",
+        *("tasks.chunks", "task_steps.has_details"),
     }
 )
 """The tables and columns that hold nothing that a user has stored."""
+HAS_DATA: Final = {"is_cleanup": "is_cleanup", "details": "details <> '{}'"}
+"""The conditions under which these columns hold data. Any other column does so unless it is NULL."""
 NEW_WAITS: Final = {
     "0007": "t.state IN ('suspended', 'asked')",
     "0008": "t.state = 'blocked'",
@@ -135,7 +137,7 @@ class DowngradeChecks:
     def _names_with_data(self, connection: sa.Connection) -> Iterator[str]:
         sources = {table: table for table in self.dropped_tables}
         for table, column in self._dropped_columns:
-            sources[f"{table}.{column}"] = f"{table} WHERE {column}{'' if column == 'is_cleanup' else ' IS NOT NULL'}"
+            sources[f"{table}.{column}"] = f"{table} WHERE {HAS_DATA.get(column, f'{column} IS NOT NULL')}"
         for name, source in sources.items():
             plain_name = name.removeprefix(self._tables.prefix)
             is_bookkeeping = plain_name in BOOKKEEPING or plain_name.partition(".")[0] in BOOKKEEPING

@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from recovery.model.encoding.canonical import canonical_json
+from recovery.model.encoding.canonical import canonical_json, stored_json
+from recovery.model.encoding.details import of_argument
 from recovery.model.messages import FUNCTION_KEY
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -152,9 +153,13 @@ class Batcher:
         """Return what must be equal for tasks to share a call: the sender, the other arguments and carried values."""
         claim = attempt.claim
         own = (FUNCTION_KEY, self._callee.list_name)
-        others = {name: value for name, value in claim.payload.items() if name not in own}
+        others = [
+            (name, value, of_argument(claim.details, name) or None)
+            for name, value in sorted(claim.payload.items())
+            if name not in own
+        ]
         label = self._labels.get(claim.task_id)
-        return claim.sender, canonical_json(others or None), label, canonical_json(claim.carried or None)
+        return claim.sender, stored_json(others or None), label, canonical_json(claim.carried or None)
 
     def next_call(self, now: float, *, is_fresh: bool) -> Attempt:
         """Remove the next group, and return the attempt that runs it. `is_fresh` if it was claimed just now."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from recovery import handlers
+from recovery.model.encoding.details import joined, of_argument, with_arguments
 from recovery.model.exchange import LOST, Exchange
 from recovery.repositories.sql.tasks.exchanging import ExchangeSql
 from recovery.worker import endings
@@ -36,11 +37,15 @@ class MergedCall(Attempt):
     def __init__(self, members: Sequence[Attempt], now: float) -> None:
         self._members = members
         first = members[0]
-        name = first.callee.list_name
+        name = str(first.callee.list_name)
         items = [item for member in members for item in member.claim.payload[name]]
         # Copy the arguments: if the function changes them and then raises, the next call must get the originals.
         payload = json.loads(json.dumps({**first.claim.payload, name: items}))
-        super().__init__(replace(first.claim, payload=payload), first.callee, now, first.interrupts.is_worker_stopping)
+        lists = [(of_argument(member.claim.details, name), len(member.claim.payload[name])) for member in members]
+        claim = replace(first.claim, payload=payload)
+        if any(details is not None for details, _ in lists):
+            claim = replace(claim, details=with_arguments(claim.details or {}, {name: joined(lists)}))
+        super().__init__(claim, first.callee, now, first.interrupts.is_worker_stopping)
         self.has_waited = any(member.has_waited for member in members)
         self.reports = first.reports
         self.sends = RepeatedSends(first.sends) if first.callee.new_session is None else None

@@ -9,9 +9,9 @@ from contextlib import nullcontext
 
 from recovery import handlers
 from recovery.errors import Misconfigured
+from recovery.model.encoding.canonical import CALL_PREFIX
 from recovery.model.exchange import LOST, Exchange, Exchanged, Updated
 from recovery.model.messages import Claim
-from recovery.model.workflows.steps import CALL_PREFIX
 from recovery.worker import endings
 from recovery.worker.batches.waiting import Batches
 from recovery.worker.execution.attempt import Attempt, Ending, Kind

@@ -186,6 +186,7 @@ def _fake_claim(task: Task, queue: Queue) -> Claim:
         title=task.title,
         received_at=task.received_at,
         carried=task.carried,
+        details=runtime.details_of_task(task.task_id),
         tenant=task.tenant,
         approval=runtime.approval_of_task(task.task_id),
     )

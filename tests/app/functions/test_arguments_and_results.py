@@ -22,6 +22,7 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
+from dateutil import tz
 from sqlalchemy.orm import Session, sessionmaker
 
 from recovery import App, InvalidEnvelope, Message, Misconfigured
@@ -32,6 +33,7 @@ from tests.plugins.databases import only_sqlite
 BERLIN = ZoneInfo("Europe/Berlin")
 DAY = date(2030, 1, 2)
 SUMMER = datetime(2027, 7, 1, tzinfo=BERLIN)
+UNNAMED = SUMMER.replace(tzinfo=tz.tzstr("CET-1CEST"))
 
 
 class Plan(StrEnum):
@@ -203,11 +205,10 @@ def test_5_11_a_committed_row_has_its_fields_or_is_refused(queue, engine, invoic
 @pytest.mark.parametrize(
     ("kind", "value", "plain", "text"),
     [
-        (datetime, SUMMER, "2027-07-01T00:00:00+02:00", "data loses its time zone"),
-        (list[Booking], [Booking(at=SUMMER)], [{"at": "2027-07-01T00:00:00+02:00"}], "data[0].at loses its time zone"),
+        (datetime, UNNAMED, "2027-07-01T00:00:00+02:00", "data loses its time zone"),
+        (list[Booking], [Booking(at=UNNAMED)], [{"at": "2027-07-01T00:00:00+02:00"}], "data[0].at loses its time zone"),
         (Any, Plan.PRO, "pro", "value of its enum"),
         (dict, {"c4n4ry": [Level.HIGH]}, {"c4n4ry": [2]}, "data[...][0] arrives as the value of its enum"),
-        (OrderedDict[str, int], OrderedDict(b=1, a=2), {"a": 2, "b": 1}, "keys sorted"),
     ],
 )
 def test_4_20_what_arrives_equal_but_poorer_is_warned_of_once(caplog, kind, value, plain, text):
@@ -219,9 +220,9 @@ def test_4_20_what_arrives_equal_but_poorer_is_warned_of_once(caplog, kind, valu
 
 
 def test_4_20_what_loses_nothing_gives_no_warning(caplog):
-    times = [SUMMER.astimezone(zone) for zone in (UTC, ZoneInfo("UTC"))]
+    times = [SUMMER.astimezone(zone) for zone in (UTC, ZoneInfo("UTC"), BERLIN)]
     echo(list[datetime]).message([*times, SUMMER.replace(tzinfo=None)])
-    echo(OrderedDict[str, int]).message(OrderedDict(a=1, b=2))
+    echo(OrderedDict[str, int]).message(OrderedDict(b=1, a=2))
     echo(dict).message({"b": 1, "a": 2})
     for kind, value, _ in VALUES:
         echo(kind).message(value)
@@ -257,10 +258,13 @@ def test_4_20_a_time_in_a_repeated_or_skipped_hour_arrives(queue, at):
         (dict[str, list[date]], {"c4n4ry": [DAY, None]}, "the NoneType at data[...][1] does not match"),
         (Annotated[int, pydantic.Field(gt=0)], 0, "(greater_than)"),
         (pydantic.SecretStr, pydantic.SecretStr("c4n4ry"), "this SecretStr would be lost"),
-        (bytes, b"\x89c4n4ry", "Base64Bytes"),
-        (tuple[date, bytes], (DAY, b"\x89c4n4ry"), "Base64Bytes"),
+        (Any, [b"\x89c4n4ry"], "Annotate them as bytes in an argument"),
+        (tuple[date, Any], (DAY, b"\x89c4n4ry"), "the bytes at data[1] would arrive as dict"),
+        (dict[bytes, int], {b"\x89c4n4ry": 1}, "not text in UTF-8"),
+        (Visit, Visit(SUMMER, {"c4n4ry": [1, object()]}), "has the type object. See data.note[...][1]."),
+        (list, [0, [float("nan")]], "See data[1][0]."),
         (dict, {7: "c4n4ry"}, "keys of type str only. Annotate"),
-        (Any, Counter("a"), "has the type Counter. Annotate"),
+        (Any, [deque("a")], "has the type deque. See data[0]. Annotate"),
     ],
 )
 def test_4_20_a_refusal_names_what_is_wrong_inside(kind, value, text):
@@ -405,19 +409,6 @@ def test_5_11_a_function_with_a_session_returns_its_new_row(queue, engine, invoi
     queue.send(bill.message(90))
     run_claimable(queue, app)
     assert sent(queue)[0].result == [{"id": 1, "total": 90}, "2030-01-02"]
-
-
-class Patch(pydantic.BaseModel):
-    name: str | None = None
-    email: str | None = None
-
-
-def test_4_20_a_partial_update_is_warned_of(caplog):
-    function = echo(Patch)
-    function.message(Patch(name="Ann", email=None))
-    assert caplog.messages == []
-    function.message(Patch(name="Ann"))
-    assert "exclude_unset" in caplog.text
 
 
 class Tagged(pydantic.BaseModel):

@@ -475,6 +475,6 @@ def test_2_14_receive_all_takes_10_000_messages(queue, unchanged):
 
 
 def test_2_3_a_huge_key_is_refused_before_it_is_encoded(queue, monkeypatch):
-    monkeypatch.delattr("recovery.model.validation.canonical_json")
+    monkeypatch.delattr("recovery.model.validation.stored_json")
     with pytest.raises(InvalidEnvelope, match="at most 1048576 bytes"):
         queue.receive(envelope(payload={"a": {"k" * 2_000_000: 1}}), AUTH)

@@ -64,7 +64,7 @@ def test_7_1_one_reply_that_never_changes(queue, clock, claimed):
     assert queue.replies() == []
     queue.finish(claim, {"b": "é", "a": [1.0, None]})
     (reply,) = queue.replies()
-    payload = f'{{"kind":"result","result":{{"a":[1.0,null],"b":"é"}},"status":"done","task_id":"{TASK_ID}"}}'
+    payload = f'{{"kind":"result","result":{{"b":"é","a":[1.0,null]}},"status":"done","task_id":"{TASK_ID}"}}'
     assert (reply.reply_id, reply.task_id, reply.status) == (f"reply:{TASK_ID}", TASK_ID, "done")
     assert (reply.payload, reply.state, reply.attempts, reply.created_at) == (payload, "pending", 0, clock.now)
     for number in (1, 2):

@@ -72,7 +72,7 @@ def test_11_28_the_task_runs_after_a_yes_and_asking_costs_no_attempt(queue, publ
     assert question.title == "May this task run in 'publish'?"
     assert question.payload["question"] == (
         "May this task run in 'publish'?\nsender: 'coder'\nmax_attempts: 1\n"
-        'payload: {\n  "answer": "yes",\n  "approval": {\n    "by": "boss"\n  }\n}'
+        'payload: {\n  "approval": {\n    "by": "boss"\n  },\n  "answer": "yes"\n}'
     )
     clock.advance(5)
     assert publisher.run() == ["done"]

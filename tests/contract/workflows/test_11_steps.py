@@ -151,7 +151,7 @@ def test_11_6_once_keeps_results_and_hides_errors(queue):
             return task.once(lambda: 6 // divisors.pop()) * len(task.call("echo", value)["b"])
 
     assert run(queue, handler).result == 30_000
-    assert seen == [["a", "b"]] * 3
+    assert seen == [["b", "a"]] * 3
 
 
 @on_sqlite

@@ -6,7 +6,7 @@ import sqlalchemy as sa
 
 from recovery.errors import WrongState
 from recovery.model import states
-from recovery.model.encoding.canonical import own_message_id
+from recovery.model.encoding.canonical import is_same_json, own_message_id
 from recovery.model.inputs.new_messages import retried
 from recovery.model.messages import QUESTION_ATTEMPTS, Actor, Resolved
 from recovery.model.options import EXPIRES_IN
@@ -49,7 +49,8 @@ class ResolutionSql(Sql):
         if named.caller is not None:
             return self._resolve_call(named, request, result, name, reason)
         latest = self.lookups.existing(request.task_id)
-        if latest.resolved_at is not None and result == (latest.result if latest.state == states.DONE else None):
+        stored = latest.result if latest.state == states.DONE else None
+        if latest.resolved_at is not None and is_same_json(stored, result):
             return Resolved(latest.task_id, duplicate=True)
         if not has_ended_badly(latest):
             command = suggested("cancel", short_id(latest.task_id))
@@ -81,7 +82,7 @@ class ResolutionSql(Sql):
                 f"Run: {command}"
             )
         latest = self.lookups.latest_retry(call)
-        if latest.resolved_at is not None and latest.result == result:
+        if latest.resolved_at is not None and is_same_json(latest.result, result):
             return Resolved(latest.task_id, duplicate=True)
         failed_calls = self._failed_calls(request) if has_ended_badly(request) else []
         row = self.leases.lock_one(latest.task_id) if latest.task_id in failed_calls else None

@@ -46,7 +46,8 @@ class CheckpointSql(Sql):
         """Advance a locked task's position, and return the release that must follow. Raises InvalidEnvelope."""
         checkpoint = self.find(row.number)
         position = advanced(checkpoint, json.loads(update.result), row.fence)
-        self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": encoded_position(position)})
+        data = encoded_position(position, update.details)
+        self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": data})
         if (before := position_in(checkpoint)) is not None:
             self.execute(_forget_chunk(self.tables.journal), task=row.number, earlier_fence=before.fence)
         values = {"attempts": 0, "resumes": NOT_RESUMABLE, "isolated_at": None, "last_error": None}

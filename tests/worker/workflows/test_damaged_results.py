@@ -1,0 +1,99 @@
+"""A workflow never goes on with a damaged result (clause 11.6)."""
+
+import base64
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from typing import Annotated
+
+import pytest
+from pydantic import BaseModel, Field, SecretStr, SerializeAsAny
+
+from recovery import App, InvalidEnvelope
+from recovery.integrations.encryption import Encrypted
+from recovery.testing import run_claimable, run_request
+
+
+class User(BaseModel):
+    name: str = "Ann"
+
+
+class Admin(User):
+    key: str = "c4n4ry"
+    note: str = Field("c4n4ry", exclude=True)
+
+
+class Team(BaseModel):
+    members: list[User]
+
+
+class WholeTeam(BaseModel):
+    lead: SerializeAsAny[User]
+
+
+class Account(BaseModel):
+    password: SecretStr
+
+
+class SafeAccount(BaseModel):
+    password: Annotated[SecretStr, Encrypted([base64.b64encode(bytes(32)).decode()])]
+
+
+@dataclass
+class Credits:
+    cents: dict[int, int]
+
+
+DAMAGED = [
+    ([Account(password="c4n4ry")], "the SecretStr at result[0].password"),
+    ({7: 1500}, "the type of the int keys at result."),
+    ({"c4n4ry": Credits({7: 1})}, "int keys at result[...].cents"),
+    ({date(2030, 1, 2): 1}, "date keys"),
+    (Team(members=[User(), Admin()]), "fields of the Admin at result.members[1]"),
+]
+
+
+def run(queue, way, value):
+    """Run a workflow whose step returns a value, and return it with what it has got."""
+    app, got = App(), []
+    step = app.task(lambda: value, name="step")
+
+    @app.task(steps=True)
+    def flow(task):
+        got.append(task.once(step.function) if way == "once" else task.call(step.message()))
+
+    return run_request(queue, app, queue.send(flow.message()).task_id), got
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+@pytest.mark.parametrize(("value", "text"), DAMAGED)
+def test_11_6_a_damaged_result_fails_the_step(open_queue, way, value, text):
+    task, got = run(open_queue(principal="shop"), way, value)
+    assert (task.state, task.attempts, got) == ("failed", 1, [])
+    assert "has run" in task.reason
+    assert text in task.reason
+    assert "c4n4ry" not in task.reason
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+def test_11_6_other_results_keep_their_json_form(open_queue, way):
+    value = (date(2030, 1, 2), Decimal("1.50"), {2, 1}, Admin(), WholeTeam(lead=Admin()), SafeAccount(password="a"))
+    task, ((*plain, account),) = run(open_queue(principal="shop"), way, value)
+    admin = {"name": "Ann", "key": "c4n4ry"}
+    assert (task.state, plain) == ("done", ["2030-01-02", "1.50", [1, 2], admin, {"lead": admin}])
+    assert SafeAccount.model_validate(account).password.get_secret_value() == "a"
+
+
+def test_5_11_no_other_task_fails_or_gains_fields(open_queue):
+    queue, app = open_queue(principal="shop"), App()
+    work = app.task(lambda: [Account(password="c4n4ry"), {7: 1}, Team(members=[Admin()])], name="work")
+    task = run_request(queue, app, queue.send(work.message()).task_id)
+    assert task.result == [{"password": "*" * 10}, {"7": 1}, {"members": [{"name": "Ann"}]}]
+
+
+def test_11_6_a_call_that_is_finished_by_hand_is_checked_too(open_queue):
+    queue, app = open_queue(principal="shop"), App()
+    queue.send(app.task(lambda task: task.call("accounts", {}), name="flow", steps=True).message())
+    run_claimable(queue, app)
+    with pytest.raises(InvalidEnvelope, match="would lose the SecretStr"):
+        queue.finish(queue.claim("w", ["accounts"]), Account(password="c4n4ry"))
