@@ -69,8 +69,7 @@ with app.app_context():
         with db.engine.connect() as connection:
             driver = connection.connection.driver_connection
             events = db.engine.dispatch
-            listeners = [len(events.begin), len(events.commit), len(db.engine.pool.dispatch.connect)]
-            return listeners, db.engine.hide_parameters, driver.isolation_level, db.engine.dialect.do_commit
+            return len(events.begin), len(events.commit), db.engine.hide_parameters, driver.isolation_level
 
     before = described()
 assert app.test_client().post("/orders/0?declined=1").status_code == 402

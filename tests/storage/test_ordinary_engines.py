@@ -103,6 +103,21 @@ def test_9_32_a_forked_child_gets_a_connection_of_its_own(engine, meet, moment):
     run(engine, "INSERT INTO orders VALUES (1)")
 
 
+@only_linux
+@only_sqlite
+@pytest.mark.parametrize("first", ["SELECT 1", "INSERT INTO orders VALUES (2)"])
+def test_9_32_a_transaction_that_has_written_before_the_meeting_waits_for_nobody(engine, first):
+    """The holder of the library's write lock may be waiting for this very transaction."""
+    with engine.begin() as connection, Path(f"{engine.url.database}-wal").open("rb") as log:
+        connection.exec_driver_sql("PRAGMA busy_timeout = 1")
+        connection.exec_driver_sql("INSERT INTO orders VALUES (1)")
+        by_app(engine)
+        assert system.try_to_lock(log)
+        connection.exec_driver_sql(first)
+        connection.exec_driver_sql("INSERT INTO orders VALUES (3)")
+    assert count_in_another_process(engine) == 2 + first.startswith("INSERT")
+
+
 @pytest.mark.parametrize("event", ["checkout", "before_cursor_execute", "commit", "checkin"])
 def test_9_32_meeting_an_engine_does_not_disturb_a_thread_in_its_listeners(engine, event):
     with ThreadPoolExecutor(1) as pool:

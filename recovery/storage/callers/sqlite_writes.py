@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from time import monotonic, sleep
 from typing import Any, Final
+from weakref import WeakSet
 
 import sqlalchemy as sa
 
@@ -46,6 +47,8 @@ WAITED_SECONDS: Final = "recovery.waited_seconds"
 MUTEX: Final = "recovery.mutex"
 KNOWN_WRITES_MAX: Final = 1_000
 WATCH_SECONDS: Final = 0.05
+_began_unlocked: Final[WeakSet[sa.RootTransaction]] = WeakSet()
+"""The transactions that were open before their engine was protected, or their database had a log."""
 
 
 def lock_statements(dialect: Any) -> None:
@@ -79,16 +82,34 @@ def _run_statement(run: Callable[..., None], known_writes: set[int], cursor: Any
             is_unlocked = write_lock.locked_log(driver) is None
             needs_lock = is_unlocked and _writes_file(driver, statement, rest[:-1], known_writes)
             if needs_lock and not _lock_at_once(driver, info.get(locks.FILES)) and _has_log(info):
-                lock(connection, partial(_is_free, driver))
+                _wait_for_lock(connection, driver)
             run(cursor, statement, *rest)
             # A connection may be older than the switch to WAL mode, and learn of it only through this statement.
             if locks.FILES not in info and (PATH not in info or _has_log(info)):
                 lock_files(driver, info)
-                if needs_lock and locks.FILES in info and in_transaction(driver) and not write_lock.locked_log(driver):
-                    lock(connection, lambda: True)
+                _join_late(connection, driver, has_written=needs_lock)
         finally:
             if write_lock.locked_log(driver) is not None:
                 watcher.release_after_transaction(driver)
+
+
+def _join_late(connection: sa.Connection, driver: Any, *, has_written: bool) -> None:
+    """Deal with a transaction that is already open when its connection gets the file locks."""
+    transaction = connection.get_transaction()
+    is_open = locks.FILES in connection.info and in_transaction(driver)
+    if transaction is not None and is_open and write_lock.locked_log(driver) is None:
+        _began_unlocked.add(transaction)
+        if has_written:
+            _wait_for_lock(connection, driver)
+
+
+def _wait_for_lock(connection: sa.Connection, driver: Any) -> None:
+    if connection.get_transaction() not in _began_unlocked:
+        lock(connection, partial(_is_free, driver))
+        return
+    # This transaction may already have SQLite's lock, for which the holder of the library's would be waiting.
+    with suppress(Busy, Unavailable):
+        write_lock.lock(driver, connection.info[PATH], 0)
 
 
 def mutex_of(driver: Any, info: dict[Any, Any]) -> AbstractContextManager[object]:
