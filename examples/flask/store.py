@@ -16,8 +16,7 @@ class Order(db.Model):
 
 @jobs.task(session=True, reply_to=None)
 def reward(session, order_id: int) -> None:
-    # The database does the addition, and the worker commits it with the end of the task.
-    session.execute(db.update(Order).filter_by(id=order_id).values(points=Order.points + 10))
+    session.get_one(Order, order_id).points += 10  # The worker commits this with the end of the task.
 
 
 def create_app() -> Flask:

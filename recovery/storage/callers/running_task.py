@@ -39,7 +39,7 @@ class NotedSends(Protocol):
         """Raise Misconfigured if a write on the queue's own connection would wait for the function's session."""
 
     def before_wait(self, tables: Tables, task_id: str) -> None:
-        """Raise Misconfigured if a task that is about to be awaited exists only in the function's transaction."""
+        """Raise Misconfigured if a task that is about to be awaited may depend on the function's transaction."""
 
     def before_checkpoint(self, claim: Claim, connection: Connection | None) -> None:
         """Raise Misconfigured if a checkpoint would outlast changes. `connection` is None for the queue's own."""

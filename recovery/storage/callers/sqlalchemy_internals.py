@@ -20,6 +20,10 @@ _own_listeners: Final[list[Callable[..., None]]] = []
 _is_for_update: Final[WeakKeyDictionary[sa.Compiled, bool]] = WeakKeyDictionary()
 
 
+class OwnListener(partial[None]):
+    """One of the library's `after_cursor_execute` listeners, which need not see the library's own statements."""
+
+
 def expire_pool(connection: sa.Connection) -> None:
     """Mark the pool's existing connections as stale, so that each is replaced on its next checkout."""
     pool: Any = connection.engine.pool
@@ -147,7 +151,8 @@ def is_unobserved(bind: sa.Engine | sa.Connection, *, is_prepared: bool = True) 
             dialect.driver in ("psycopg", "pysqlite")
             and not dialect.is_async
             and len(events.before_cursor_execute) == is_prepared + len(_own_listeners)
-            and not (events.before_execute or events.after_execute or events.after_cursor_execute)
+            and not (events.before_execute or events.after_execute)
+            and all(isinstance(listener, OwnListener) for listener in events.after_cursor_execute)
             and len(dialect.dispatch.do_execute) == (is_prepared and dialect.name == "postgresql")
             and not (dialect.dispatch.do_executemany or bind.engine._should_log_info())
             and hasattr(sa.Connection, "_handle_dbapi_exception")

@@ -173,8 +173,8 @@ class SessionUse:
     """Whether the handler called `finish` for this claim itself. That call may not have been committed."""
     begun: WeakSet[Session] | None = None
     """The sessions in which the handler has begun a transaction."""
-    uncommitted: set[ref[SessionTransaction]] | None = None
-    """The transactions and savepoints with the handler's work that are neither committed nor rolled back by it."""
+    uncommitted: dict[ref[SessionTransaction], str] | None = None
+    """Describes the handler's work in each transaction or savepoint that it has neither committed nor rolled back."""
     places: tuple[int, ...] = ()
     """The thread or asyncio task in which the handler has been called, as `current_place` identifies it."""
     may_hook_commit = False
@@ -236,15 +236,14 @@ class SessionUse:
         self.begun = self.begun or WeakSet()
         self.begun.add(session)
 
-    def expect_commit(self, transaction: SessionTransaction) -> None:
+    def expect_commit(self, transaction: SessionTransaction, work: str) -> None:
         """Record that the handler has work in this transaction."""
-        self.uncommitted = self.uncommitted or set()
-        self.uncommitted.add(ref(transaction))
+        self.uncommitted = self.uncommitted or {}
+        self.uncommitted[ref(transaction)] = work
 
-    def notice_end(self, transaction: SessionTransaction) -> None:
-        """Record that a transaction was committed, or was rolled back on purpose."""
-        if self.uncommitted:
-            self.uncommitted.discard(ref(transaction))
+    def notice_end(self, transaction: SessionTransaction) -> str:
+        """Record that a transaction was committed, or was rolled back on purpose. Return what work it had."""
+        return (self.uncommitted or {}).pop(ref(transaction), "")
 
     def notice_checkout(self, connection: PoolProxiedConnection) -> None:
         """Record that the handler has taken this connection from a pool."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
@@ -16,14 +17,16 @@ import sqlalchemy as sa
 from recovery import handlers
 from recovery.storage.backends import NAMES, backend_of
 from recovery.storage.callers.async_sessions import proxy_of
+from recovery.storage.callers.sqlalchemy_internals import OwnListener
+from recovery.storage.callers.write_patterns import has_changed_rows
 from recovery.worker.execution.attempt import Attempt
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
 NOT_COMMITTED: Final = (
-    "the handler returned with changes or sends that were never committed, so they are lost. Call commit() after the "
-    "last of them, or rollback() to discard them. With session=True, make them in the session that the function gets"
+    "the handler returned with {work} that was never committed. Call commit() after it, or rollback() to discard it. "
+    "With session=True, use the session that the function gets"
 )
 
 
@@ -34,7 +37,10 @@ class _Use:
     beginner: ref[Attempt]
     attempts: WeakSet[Attempt]
     """The running attempts that have used it."""
+    write_depth: float = math.inf
+    """How many savepoints are around its outermost statement that has changed rows, if that is not rolled back."""
     write_checks: list[Callable[[], bool]] = field(default_factory=list)
+    """Ask each of its databases whether it has written, which it has not with AUTOCOMMIT or a temporary table."""
 
 
 _uses: Final[WeakKeyDictionary[SessionTransaction, _Use]] = WeakKeyDictionary()
@@ -56,7 +62,7 @@ def listen(session_class: type[Session]) -> None:
     sa.event.listen(session_class, "before_flush", notice_use)
     sa.event.listen(session_class, "do_orm_execute", lambda execution: notice_use(execution.session))
     sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # An application's listener may raise.
-    sa.event.listen(session_class, "after_rollback", lambda session: _excuse(_innermost(session)))
+    sa.event.listen(session_class, "after_rollback", _on_rollback)
     sa.event.listen(session_class, "after_transaction_end", _on_end)
 
 
@@ -85,28 +91,45 @@ def expect_commit(attempt: Attempt, session: Session) -> None:
     """Record that the task is not done unless the session's transaction commits, or the handler rolls it back."""
     is_exempt = session.get_transaction() in _of_hooks or _is_bound_to_connection(session)
     if (transaction := _innermost(session)) is not None and not is_exempt:
-        _expect(attempt, transaction)
+        _expect(attempt, transaction, "a send or another call through on(session)")
 
 
-def _expect(attempt: Attempt, transaction: SessionTransaction) -> None:
-    attempt.session.expect_commit(transaction)
+def _expect(attempt: Attempt, transaction: SessionTransaction, work: str) -> None:
+    attempt.session.expect_commit(transaction, work)
     _senders[transaction] = ref(attempt)
 
 
-def _on_connection(_session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
-    if (use := _uses.get(transaction)) is not None and connection.dialect.name in NAMES:
-        with suppress(AttributeError):  # The queue may not know the driver.
-            backend = backend_of(connection)
-            has_written = backend.write_check(connection)
-            use.write_checks.append(lambda: backend.has_transaction(connection) and has_written())
+def _on_connection(session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
+    use = _uses.get(transaction)
+    if use is None or connection.dialect.name not in NAMES or _is_bound_to_connection(session):
+        return
+    sa.event.listen(connection, "after_cursor_execute", OwnListener(_after_statement, ref(session)))
+    with suppress(AttributeError):  # The queue may not know the driver.
+        backend = backend_of(connection)
+        has_written = backend.write_check(connection)
+        use.write_checks.append(lambda: backend.has_transaction(connection) and has_written())
+
+
+def _after_statement(reference: ref[Session], connection: sa.Connection, cursor: Any, statement: str, *_: Any) -> None:
+    session = reference()
+    if session is not None and (use := _use_of(session)) and has_changed_rows(connection, cursor, statement):
+        use.write_depth = min(use.write_depth, _depth(session))
 
 
 def _on_commit(session: Session) -> None:
+    if (use := _use_of(session)) is not None and use.write_depth == _depth(session):
+        use.write_depth -= 1
     transaction = _innermost(session)
     if transaction is not None and (attempt := _pop_sender(transaction)) is not None:
-        attempt.session.notice_end(transaction)
+        work = attempt.session.notice_end(transaction)
         if transaction.parent is not None:
-            _expect(attempt, transaction.parent)
+            _expect(attempt, transaction.parent, work)
+
+
+def _on_rollback(session: Session) -> None:
+    if (use := _use_of(session)) is not None and use.write_depth >= _depth(session):
+        use.write_depth = math.inf
+    _excuse(_innermost(session))
 
 
 def _on_end(_session: Session, transaction: SessionTransaction) -> None:
@@ -124,6 +147,21 @@ def _excuse(transaction: SessionTransaction | None) -> None:
 def _pop_sender(transaction: SessionTransaction) -> Attempt | None:
     sender = _senders.pop(transaction, None)
     return None if sender is None else sender()
+
+
+def _use_of(session: Session) -> _Use | None:
+    transaction = session.get_transaction()
+    return None if transaction is None else _uses.get(transaction)
+
+
+def _depth(session: Session) -> int:
+    """Count a session's open savepoints."""
+    depth = 0
+    transaction = session.get_nested_transaction()
+    while transaction is not None:
+        depth += transaction.nested
+        transaction = transaction.parent
+    return depth
 
 
 def _innermost(session: Session) -> SessionTransaction | None:
@@ -157,18 +195,20 @@ def expect_commit_of_changes(session: Session, attempt: Attempt) -> None:
     if _is_bound_to_connection(session):
         _uses.pop(transaction, None)  # type: ignore[arg-type]
     elif transaction is not None and session.is_active:  # Otherwise a flush has failed, and raised.
-        has_unflushed = session.new or session.deleted or any(map(session.is_modified, session.dirty))
-        if has_unflushed or any(has_written() for has_written in _uses[transaction].write_checks):
-            _expect(attempt, transaction)
+        use = _uses[transaction]
+        if unflushed := [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]:
+            _expect(attempt, transaction, f"a change to an object of the class {type(unflushed[0]).__name__}")
+        elif use.write_depth < math.inf and any(has_written() for has_written in use.write_checks):
+            _expect(attempt, transaction, "a write")
 
 
 def check_committed(attempt: Attempt) -> None:
     """Raise Failed if a transaction that the attempt has expected to commit has not, and never will."""
     own = own_sessions(attempt)
-    for reference in tuple(attempt.session.uncommitted or ()):
+    for reference, work in dict(attempt.session.uncommitted or {}).items():
         transaction = reference()
         if transaction is None or not transaction.is_active or transaction.session in own:
-            raise handlers.Failed(NOT_COMMITTED, retryable=False)
+            raise handlers.Failed(NOT_COMMITTED.format(work=work), retryable=False)
 
 
 def leave_sessions(attempt: Attempt) -> list[Session]:

@@ -18,8 +18,10 @@ from recovery.app.database_choice import worker_queue
 from recovery.app.session_sends import submitter, task_session
 from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
+from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
 from recovery.worker.execution.attempt import Attempt
+from recovery.worker.loop import logger
 from recovery.worker.sessions import left_open
 from recovery.worker.sessions.guard import roll_back_driver
 from recovery.worker.sessions.step_writes import listen_to
@@ -27,6 +29,9 @@ from recovery.worker.sessions.step_writes import listen_to
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
+COMMIT_STOPPED: Final = (
+    "Task %s was cancelled or lost, so its commit was discarded. Call should_stop() before a commit that must stay."
+)
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
 
 
@@ -71,6 +76,7 @@ def _stop_if_cancelled(session: Session) -> None:
     is_exempt = attempt.session.has_own_finish or attempt.callee.awaits_steps or session.in_nested_transaction()
     if not is_exempt and _is_of_app(session) and attempt.take_interruption():
         _discard_changes(session)
+        logger.warning(COMMIT_STOPPED, short_id(attempt.claim.task_id))
         raise attempt.stop_error()
 
 

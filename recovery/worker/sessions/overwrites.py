@@ -22,13 +22,21 @@ from recovery import handlers
 from recovery.app.session_sends import TaskSession
 from recovery.errors import RecoveryError
 from recovery.repositories.sql.messages.noted_messages import next_moment
+from recovery.storage.log import warn_once
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState, Mapper
 
+REMEDY: Final = (
+    "To add to it, write row.{name} = {kind}.{name} + 1. To overwrite it on purpose, use update(). Otherwise, call "
+    "session.refresh(row, with_for_update=True) before the change"
+)
 OVERWRITE: Final = (
-    "another transaction changed {kind}.{name} after the function had read it, so nothing was committed. Change it in "
-    "SQL, as in row.{name} = {kind}.{name} + 1, or first call session.refresh(row, with_for_update=True)"
+    "another transaction changed {kind}.{name} after the function had read it, so nothing was committed. " + REMEDY
+)
+RUNS_AGAIN: Final = (
+    "{function!r} is running again, because another transaction changed {kind}.{name} after it had read it. Whatever "
+    f"else the function does is repeated too. {REMEDY}."
 )
 RERUN_SECONDS_MAX: Final = 1.0
 """A function that has taken longer is not run again in the same attempt, because it would hold its locks that long."""
@@ -66,17 +74,26 @@ class Overwrites:
         self._run_count: int = 1 if earlier is None else earlier._run_count + 1
         self._updated: dict[sa.FromClause, _Rows] = {} if earlier is None else earlier._updated
         """The rows that this run and the earlier ones have set out to update, with the tables in that order."""
-        self.must_lock = earlier is not None
+        self._has_committed_apart = False
+        # A function that commits on another connection may change the same row there, and would wait for its own lock.
+        self._is_last_run: bool = earlier is not None and earlier._has_committed_apart
+        self.must_lock = earlier is not None and not self._is_last_run
+        if earlier is not None:
+            warn_once(RUNS_AGAIN.format(function=sends.name, **earlier._contested))
         self._began_at = time.monotonic()
         self._waited_seconds = 0.0
         self.flushing: list[InstanceState[Any]] = []
         """The objects whose UPDATE the ORM is about to send."""
         self._inserted: WeakSet[InstanceState[Any]] = WeakSet()
+        self._loaded_in_rerun: WeakSet[InstanceState[Any]] = WeakSet()
+        """The objects that the session has loaded itself since it locked the rows of the earlier runs."""
         self._containers: WeakKeyDictionary[InstanceState[Any], Values] = WeakKeyDictionary()
         """A hash of each JSON value and array as it was loaded, because the function can change those in place."""
         self._safe: dict[tuple[sa.FromClause, Key, str | None], int] = {}
         """When each attribute was locked and found unchanged. The name is None for a row that was locked unread."""
         self.conflict: handlers.Failed | None = None
+        self._contested: dict[str, str] = {}
+        """The names of the class and the attribute that have had the conflict."""
         self._was_quick = False
 
     def needs_rerun(self) -> bool:
@@ -97,9 +114,15 @@ class Overwrites:
 
     def notice_load(self, state: InstanceState[Any], names: Collection[str] | None = None) -> None:
         """Record that the ORM has loaded an object, or these of its attributes."""
+        if names is None and (state.mapper.persist_selectable, _key(state), None) in self._safe:
+            self._loaded_in_rerun.add(state)
         for name, column in _checked_columns(state.mapper).items():
             if _is_container(column) and name in state.dict and (names is None or name in names):
                 self._containers.setdefault(state, {})[column] = _comparable(column, state.dict[name])
+
+    def notice_other_commit(self) -> None:
+        """Record that the function has committed on another of the application's connections."""
+        self._has_committed_apart = True
 
     def notice_insert(self, state: InstanceState[Any]) -> None:
         """Record that a row is new, so that no other transaction can change it."""
@@ -184,7 +207,8 @@ class Overwrites:
         if state.session is not None:  # The rest of this flush.
             self._add_to_updated(sorted(map(sa.inspect, state.session.dirty), key=lambda each: each.class_.__name__))
         self._was_quick = was_quick
-        self.conflict = handlers.Failed(OVERWRITE.format(kind=state.class_.__name__, name=_name(state, column)))
+        self._contested = {"kind": state.class_.__name__, "name": _name(state, column)}
+        self.conflict = handlers.Failed(OVERWRITE.format(**self._contested))
         self.conflict.may_pause = False
         raise self.conflict
 
@@ -197,7 +221,7 @@ class Overwrites:
         """Return the loaded values that an object is about to replace with values from Python."""
         table = state.mapper.persist_selectable
         key = _key(state)
-        if (table, key, None) in self._safe:
+        if (table, key, None) in self._safe and state in self._loaded_in_rerun:
             return {}
         containers = self._containers.get(state, {})
         values: Values = {}
@@ -215,7 +239,8 @@ class Overwrites:
         return time.monotonic() - self._began_at - self._waited_seconds <= RERUN_SECONDS_MAX
 
     def _may_rerun(self) -> bool:
-        return self._run_count < RUNS_MAX and not self._sends.has_sent_apart and self._may_run_twice()
+        has_runs_left = self._run_count < RUNS_MAX and not self._is_last_run
+        return has_runs_left and not self._sends.has_sent_apart and self._may_run_twice()
 
 
 def _checked_columns(mapper: Mapper[Any]) -> dict[str, sa.Column[Any]]:

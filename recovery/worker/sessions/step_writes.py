@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 import sqlalchemy as sa
 
 from recovery.storage.backends.base import is_autocommit
-from recovery.storage.callers.write_patterns import CHANGES_ROWS
+from recovery.storage.callers.write_patterns import has_changed_rows
 from recovery.worker.sessions.detached_objects import was_assigned_since
 
 if TYPE_CHECKING:
@@ -167,8 +167,5 @@ def _watch_connection(session: Session, _transaction: object, connection: sa.Con
 
 
 def _after_statement(connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:
-    # With RETURNING, SQLite counts rows only when they are fetched.
-    if CHANGES_ROWS.match(statement) and (
-        cursor.rowcount or (cursor.description and connection.dialect.name == "sqlite")
-    ):
+    if has_changed_rows(connection, cursor, statement):
         _tell("after_write", _sessions[connection](), connection)

@@ -106,6 +106,39 @@ def test_4_25_a_handler_that_loses_nothing_is_done(shop, db, caplog, use):
 
 
 @plain
+@pytest.mark.parametrize("skip", ["error in a savepoint", "on conflict", "dry run", "none"])
+def test_4_25_a_handler_that_skips_a_duplicate_has_changed_nothing(shop, db, skip):
+    """On PostgreSQL, the first use of a sequence looks like a write."""
+    with shop.engine.begin() as connection:
+        connection.exec_driver_sql("CREATE UNIQUE INDEX one_point ON points (order_id)")
+        connection.execute(sa.insert(Point).values(id=100, order_id=7))
+
+    @shop.app.task
+    def book():
+        if skip == "on conflict":
+            db.execute(sa.text("INSERT INTO points (order_id) VALUES (7) ON CONFLICT DO NOTHING"))
+            return
+        db.execute(sa.delete(Point).where(Point.id == 0))  # On SQLite, this begins the transaction.
+        with suppress(sa.exc.IntegrityError, KeyError), db.begin_nested():
+            db.add(Point(order_id=7 if skip == "error in a savepoint" else 8))
+            db.flush()
+            if skip == "dry run":
+                raise KeyError
+
+    assert (shop.run(book.message()).state, shop.points()) == ("failed" if skip == "none" else "done", [7])
+
+
+@plain
+def test_4_25_a_temporary_table_is_no_lost_work(shop, db):
+    @shop.app.task
+    def report():
+        db.execute(sa.text("CREATE TEMPORARY TABLE totals AS SELECT count(*) AS total FROM points"))
+        return db.scalar(sa.text("SELECT total FROM totals"))
+
+    assert shop.run(report.message()).result == 0
+
+
+@plain
 def test_4_25_a_session_that_has_only_read_keeps_its_objects(shop, db):
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(order_id=7))

@@ -48,6 +48,22 @@ def test_4_33_own_transaction_lets_a_cancel_outlast_the_rollback(shop):
     assert (shop.queue.task(reminder).state, mails(shop.queue)) == ("cancelled", ["ada"])
 
 
+@plain
+@pytest.mark.parametrize("own_transaction", [False, True])
+def test_4_33_a_wait_after_a_cancel_needs_its_own_transaction(shop, own_transaction):
+    """Otherwise it would see the task as it was before."""
+    reminder = shop.queue.send("later", {}).task_id
+
+    @shop.task()
+    def pay(session):
+        queue = shop.app.get_queue(own_transaction=own_transaction)
+        queue.cancel(reminder)
+        return queue.wait(reminder, 0).state
+
+    (task,) = run(shop, pay.message())
+    assert (task.state, task.result) == (("done", "cancelled") if own_transaction else ("failed", None))
+
+
 @coroutines
 @pytest.mark.parametrize("fails", [False, True])
 def test_4_33_an_async_functions_send_through_the_queue_joins(shop, caplog, fails):
@@ -82,6 +98,16 @@ def test_4_33_an_async_function_has_to_await_its_cancel(shop, way_to_call):
     else:
         assert (task.state, task.attempts, shop.queue.task(reminder).state) == ("failed", 1, "pending")
         assert "await app.get_queue().on(session).cancel(...)" in task.reason
+
+
+@plain
+def test_4_5_a_checkpoint_in_the_session_may_follow_a_change(shop):
+    @shop.task(claim=True)
+    def load(session, claim):
+        session.add(Point(order_id=7))
+        shop.queue.on(session).checkpoint(claim, 7)
+
+    assert (shop.run(load.message()).state, shop.points()) == ("done", [7])
 
 
 @pytest.mark.parametrize("before", ["nothing", "change", "send"])

@@ -1,5 +1,6 @@
 """A function with a session never overwrites a number, a JSON value or an array unseen (clause 4.49)."""
 
+import contextvars
 import threading
 from contextlib import contextmanager, suppress
 from decimal import Decimal
@@ -48,8 +49,17 @@ def interfere(bank, **values):
     """Count a run. In the first, change the first account in another transaction."""
     bank.runs.append(None)
     if len(bank.runs) == 1 and values:
+        elsewhere(bank, **values)
+
+
+def elsewhere(bank, **values):
+    """Change the first account outside the task's context, as another program would."""
+
+    def change():
         with bank.engine.begin() as connection:
             connection.execute(sa.update(Account).where(Account.id == 1).values(values))
+
+    contextvars.Context().run(change)
 
 
 def stored(bank, column=Account.points):
@@ -220,6 +230,34 @@ def test_4_49_a_flush_costs_at_most_one_further_statement_for_a_table(bank, chan
         return [statement for statement in statements if not statement.startswith(("UPDATE accounts", "PRAGMA"))]
 
     assert len(bank.run(reward.message()).result) == further
+
+
+@plain
+def test_4_49_an_object_from_another_session_is_compared_in_a_rerun_too(bank):
+    @bank.task()
+    def reward(session):
+        with bank.app.session() as other:
+            account = other.get_one(Account, 1)
+        bank.runs.append(None)
+        if len(bank.runs) < 3:
+            elsewhere(bank, points=Account.points + 1)
+        account.points += 10
+        session.add(account)
+
+    assert (bank.run(reward.message()).state, stored(bank)[0]) == ("done", 12)
+
+
+@plain
+def test_4_49_a_function_that_changes_the_row_in_another_session_does_not_wait_for_itself(bank):
+    @bank.task()
+    def export(session):
+        account = session.get_one(Account, 1)
+        with bank.app.session.begin() as other:
+            other.execute(sa.update(Account).values(points=Account.points + 1))
+        account.points = 100
+
+    task = bank.run(export.message())
+    assert (task.state, stored(bank)[0], "update()" in task.last_error) == ("pending", 2, True)
 
 
 @plain
