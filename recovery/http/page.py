@@ -23,6 +23,7 @@ from recovery.http.views.chart import Charts
 from recovery.http.views.forms import COOKIE, checked_form, is_cross_origin, read_form
 from recovery.http.views.site import HEADERS, STATIC, Site, path_and_query, redirect, root_of
 from recovery.http.views.visitors import visitor_of
+from recovery.model.excerpts import Reading, reading
 from recovery.model.messages import Access
 
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
@@ -83,7 +84,8 @@ class Page:
                 access = visitor.access if visitor else await self._service.access_of(request.cookies.get(COOKIE, ""))
                 if access is None:
                     return to_sign_in(request, root_of(request) + login_path(path_and_query(request)))
-                return await show(self._site, request, access)
+                with reading(Reading.EXCERPTS):
+                    return await show(self._site, request, access)
             except (RecoveryError, Problem) as error:
                 return await self._error(request, error, access)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
@@ -19,14 +20,26 @@ from recovery.model.messages import Access, Claim, Envelope, GeneratedId, Messag
 from recovery.model.validation import is_text_key
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The size limit of a form, and the lowest one of a request to the API."""
+BODY_VALUES_MAX: Final = BODY_BYTES_MAX // 2
+"""The most values that fit into `BODY_BYTES_MAX`. A body with many more would take gigabytes to parse."""
 BODY_SECONDS: Final = 30.0
+BYTES_PER_SECOND_MIN: Final = 256 * 1024
+"""A body gets one more second to arrive for each time that this many bytes have come."""
+TOO_SLOW: Final = "The body must arrive within {seconds:.0f} seconds, plus one for every {kib} KiB."
+STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 READ_AHEAD_SECONDS: Final = 5.0
 FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
 """The fields, besides `to`, that a follow-up message of a task may have."""
 SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops"}
 
 
-async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+def body_bytes_max(json_bytes_max: int) -> int:
+    """Return the size limit of a request to the API. It leaves room for escapes and spaces in a payload."""
+    return max(BODY_BYTES_MAX, 2 * json_bytes_max)
+
+
+async def read_body(request: Request, bytes_max: int) -> bytes:
     """Return the request body. Raises Problem as soon as it exceeds the size limit, or if it arrives too slowly."""
     data = bytearray()
     await stream_body(request, bytes_max, data.extend)
@@ -55,17 +68,19 @@ async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[byte
     """Pass each chunk of the request body to a callback. Raises Problem if the body is too large or too slow."""
     size_bytes = 0
     if not _is_declared_larger(request, bytes_max):
+        deadline = asyncio.get_running_loop().time() + BODY_SECONDS
         try:
-            async with asyncio.timeout(BODY_SECONDS):
+            async with asyncio.timeout_at(deadline) as timeout:
                 async for chunk in request.stream():
                     size_bytes += len(chunk)
                     if size_bytes > bytes_max:
                         break
                     on_chunk(chunk)
+                    timeout.reschedule(deadline + size_bytes / BYTES_PER_SECOND_MIN)
                 else:
                     return
         except TimeoutError as error:
-            raise Problem(408, f"The body must arrive within {BODY_SECONDS:.0f} seconds.") from error
+            raise Problem(408, TOO_SLOW.format(seconds=BODY_SECONDS, kib=BYTES_PER_SECOND_MIN // 1024)) from error
     raise too_large(bytes_max)
 
 
@@ -76,15 +91,24 @@ def _is_declared_larger(request: Request, bytes_max: int) -> bool:
 
 def too_large(bytes_max: int) -> Problem:
     """Return the 413 error for a request body that exceeds the size limit."""
-    return Problem(413, f"The request body must not exceed {bytes_max} bytes.", limit=bytes_max)
+    remedy = "Send less, or raise the service's setting json_bytes_max."
+    return Problem(413, f"The request body must not exceed {bytes_max} bytes. {remedy}", limit=bytes_max)
 
 
 def parse_json(data: bytes) -> Any:
     """Parse a request body as JSON. Raises Problem if it is invalid."""
+    if len(data) > BODY_BYTES_MAX and _has_too_many_values(data):
+        raise Problem(413, f"The request body must have at most {BODY_VALUES_MAX} values.", limit=BODY_VALUES_MAX)
     try:
         return parsed_json(data, "The body")
     except InvalidEnvelope as error:
         raise Problem(400, str(error), limit=error.limit) from None
+
+
+def _has_too_many_values(data: bytes) -> bool:
+    """Count the values of a JSON text without building them: each follows a comma or a bracket outside of strings."""
+    structure = STRING.sub(b"", data)
+    return sum(map(structure.count, b",[{")) > BODY_VALUES_MAX
 
 
 def parse_object(data: bytes) -> dict[str, Any]:

@@ -24,9 +24,13 @@ BATCH_MAX: Final = 10_000
 COMMENT_CHARACTERS_MAX: Final = 4_000
 DELAY_SECONDS_MAX: Final = 366 * 86_400.0
 REASON_BYTES_MAX: Final = 2_048
-JSON_BYTES_MAX: Final = 1_048_576
+MEBIBYTE: Final = 1024 * 1024
+JSON_BYTES_MAX: Final = 32 * MEBIBYTE
+"""The default of the setting `json_bytes_max`."""
+JSON_BYTES_CEILING: Final = 64 * MEBIBYTE
+"""The highest value of that setting."""
 JSON_DEPTH_MAX: Final = 32
-JSON_VALUES_MAX: Final = 100_000
+JSON_VALUES_MAX: Final = 1_000_000
 TIME_MAX: Final = 10**11
 """The upper bound for times, in seconds since the epoch. A larger number is most likely in milliseconds."""
 DURATION_OF: Final = {"deadline": "expires_in", "run_at": "delay"}
@@ -126,15 +130,17 @@ def checked_delay(value: object, field: str = "delay") -> float:
     return checked_seconds(value, field, 0.0, DELAY_SECONDS_MAX)
 
 
-def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool = False) -> str:
+def encoded_json(
+    value: object, field: str, bytes_max: int, *, is_payload: bool = False, values_max: int = JSON_VALUES_MAX
+) -> str:
     """Serialize a value as JSON for storage. Its dicts keep their order.
 
     Raises InvalidEnvelope if it contains unsupported types, or exceeds the size or depth limits (clauses 2.3 and 2.4).
     """
-    if value is not None and _check_json(value, field, bytes_max):
+    if value is not None and _check_json(value, field, bytes_max, values_max):
         value = without_models(value, field, is_payload=is_payload)
-        if _check_json(value, field, bytes_max):
-            raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
+        if _check_json(value, field, bytes_max, values_max):
+            raise too_many_values(field, field, values_max)
     text = stored_json(value)
     try:
         size_bytes = len(text.encode())
@@ -148,8 +154,15 @@ def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool 
 
 
 def _too_large(field: str, bytes_max: int) -> RecoveryError:
-    remedy = ". Store a file or other large data in a row of your own, and send its id" if field == "payload" else ""
-    return _refusal(field, f"must have at most {bytes_max} bytes as JSON{remedy}", bytes_max)
+    remedy = ". Raise the setting json_bytes_max, or put the data in an object store and pass its key"
+    is_setting = field in ("payload", "result")
+    return _refusal(field, f"must have at most {bytes_max} bytes as JSON{remedy if is_setting else ''}", bytes_max)
+
+
+def too_many_values(subject: str, field: str, values_max: int = JSON_VALUES_MAX) -> InvalidEnvelope:
+    """Return the error for a JSON value that has too many parts."""
+    remedy = "Split it, or pass it as one text or as bytes, which only the setting json_bytes_max limits."
+    return InvalidEnvelope(f"{subject} must have at most {values_max} values. {remedy}", field=field, limit=values_max)
 
 
 def without_models(value: object, field: str, *, is_payload: bool = False) -> Any:
@@ -157,7 +170,7 @@ def without_models(value: object, field: str, *, is_payload: bool = False) -> An
     return Conversion(field, JSON_VALUES_MAX, must_arrive=is_payload).plain(value, JSON_DEPTH_MAX)
 
 
-def _check_json(value: object, field: str, bytes_max: int) -> bool:
+def _check_json(value: object, field: str, bytes_max: int, values_max: int) -> bool:
     """Validate the types, size and depth of a JSON value. Raises InvalidEnvelope.
 
     Stop early and return True on finding a pydantic model or a dataclass. The caller must convert those to JSON, and
@@ -178,8 +191,8 @@ def _check_json(value: object, field: str, bytes_max: int) -> bool:
             members.extend(_checked_members(item, field))
             if type(item) is dict:
                 characters += sum(map(len, item))
-            if count + len(members) > JSON_VALUES_MAX:
-                raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
+            if count + len(members) > values_max:
+                raise too_many_values(field, field, values_max)
         if characters > bytes_max:
             raise _too_large(field, bytes_max)
         if not members:

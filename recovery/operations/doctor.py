@@ -16,6 +16,7 @@ from recovery.model import states
 from recovery.model.overview import EVENT_LATE, QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.repositories.sql.common import joined_by_number
+from recovery.repositories.sql.excerpts import or_excerpt
 from recovery.repositories.sql.queries import UNREADABLE, decoded
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.unit import Unit
@@ -231,7 +232,8 @@ def _check_data(connection: sa.Connection, settings: Settings) -> Iterator[Findi
         yield Finding("error", f"There are {messages} messages and {all_tasks} tasks. Some were deleted.", restore)
     if results != all_tasks - open_tasks:
         yield Finding("error", f"{all_tasks - open_tasks} tasks have ended, and {results} have a result.", restore)
-    payloads = sa.select(inbox.c.task_id, inbox.c.payload).select_from(joined_by_number(tasks, inbox))
+    payload = or_excerpt(tables, inbox.c.payload).label("payload")
+    payloads = sa.select(inbox.c.task_id, payload).select_from(joined_by_number(tasks, inbox))
     is_open = in_state(tasks, *states.TASK_OPEN)
     for row in connection.execute(payloads.where(is_open).limit(ROWS_MAX)):
         if decoded(row.payload) is UNREADABLE:

@@ -12,13 +12,14 @@ import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from itertools import chain, islice
+from itertools import chain
 from typing import Final
 
 import sqlalchemy as sa
 
 from recovery.errors import Busy, CommitUnknown, Misconfigured, RecoveryError, SchemaMismatch, StatementFailed
 from recovery.model import states
+from recovery.model.excerpts import BATCH_BYTES_MAX
 from recovery.operations.doctor import missing_indexes
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.tasks.workers import WorkerSql
@@ -258,11 +259,11 @@ class _Move:
         total = self.source.count(old)
         sent = streams.Tally()
         with closing(self.source.stream(old)) as stream:
-            for chunk in self._chunks(sent.adding(stream), f"Copying {old.name}", total):
+            for chunk in self._chunks(stream, sent, f"Copying {old.name}", total):
                 streams.insert(connection, new, chunk)
         stored = streams.Tally()
         with closing(streams.stream(connection, new)) as stream:
-            for chunk in self._chunks(stored.adding(stream), f"Checking {new.name}", total):
+            for chunk in self._chunks(stream, stored, f"Checking {new.name}", total):
                 for _ in chunk:
                     pass
         if stored != sent or stored.count != total:
@@ -272,13 +273,16 @@ class _Move:
             )
         return total
 
-    def _chunks(self, stream: Iterator[streams.Row], activity: str, total: int) -> Iterator[Iterator[streams.Row]]:
-        """Split a stream into chunks, which are streams too, and report the progress between them."""
-        for number, first in enumerate(stream):
+    def _chunks(
+        self, rows: Iterator[streams.Row], tally: streams.Tally, activity: str, total: int
+    ) -> Iterator[Iterator[streams.Row]]:
+        """Split a stream into chunks, which are streams too. Tally the rows, and report the progress between chunks."""
+        stream = tally.adding(rows)
+        for first in stream:
             if time.monotonic() >= self._report_at:
                 self._report_at = time.monotonic() + REPORT_SECONDS
-                self.report(f"{activity}: {number * CHUNK_ROWS:,} of {total:,} rows.")
-            yield chain([first], islice(stream, CHUNK_ROWS - 1))
+                self.report(f"{activity}: {tally.count - 1:,} of {total:,} rows.")
+            yield _first_chunk(chain([first], stream))
 
     def _finish(self, departure: Departure) -> None:
         """Record in the source that the copy is complete, so that it is never copied a second time."""
@@ -321,6 +325,16 @@ def _blaming_target() -> Iterator[None]:
     except RecoveryError as error:
         error.args = (f"The target cannot be used. {error}",)
         raise
+
+
+def _first_chunk(stream: Iterator[streams.Row]) -> Iterator[streams.Row]:
+    """Yield rows until they are enough for a chunk, by their number or by their size."""
+    characters = 0
+    for count, row in enumerate(stream, start=1):
+        yield row
+        characters += sum(len(value) for value in row if type(value) is str)
+        if count == CHUNK_ROWS or characters >= BATCH_BYTES_MAX:
+            return
 
 
 def _has_rows(connection: sa.Connection, table: sa.Table) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
+from recovery.model.excerpts import BATCH_BYTES_MAX
 from recovery.model.filters import TaskFilter
 from recovery.model.inputs.new_messages import HOOK_PREFIX
 from recovery.model.messages import Actor, Task
@@ -27,7 +28,7 @@ from recovery.queue.queue import Queue
 from recovery.storage.settings import WEEK_SECONDS
 
 RETRY_BATCH: Final = 200
-"""The number of tasks to retry per batch. It is small because each retry copies a payload of up to 1 MiB."""
+"""The number of tasks to retry per batch. It is small because each retry copies a payload."""
 CANCEL_BATCH: Final = 500
 CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED, OPEN)
 """The order in which a bulk cancellation goes through the task states.
@@ -49,6 +50,20 @@ def matching_tasks(
 def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
     """Yield the tasks to show in a task list, newest first."""
     return matching_tasks(queue, wanted, after, with_retried=lists_retried(wanted))
+
+
+def search_note(queue: Queue, wanted: TaskFilter) -> str | None:
+    """Return a sentence for the user if a search that sees only excerpts may have missed tasks."""
+    if wanted.argument is None or queue.runtime.is_service:  # A service searches the whole payloads.
+        return None
+    count = database_runtime(queue).large_payloads(wanted).task_count
+    return f"The search skipped the long values in {count:,} large payload{'s' * (count > 1)}." if count else None
+
+
+def retry_batch_size(queue: Queue, wanted: TaskFilter, count_max: int = RETRY_BATCH) -> int:
+    """Return how many of the tasks that match a filter to retry in one transaction. Large ones make it fewer."""
+    bytes_max = database_runtime(queue).large_payloads(wanted).bytes_max
+    return max(1, min(count_max, BATCH_BYTES_MAX // max(bytes_max, 1)))
 
 
 def lists_retried(wanted: TaskFilter) -> bool:

@@ -44,7 +44,7 @@ def program(command, tmp_path):
         ("echo oops >&2; exit 3", "pending", "exit code 3: oops"),
         ("exit 65", "failed", "exit code 65"),
         ("kill -9 $$", "pending", "exit code -9"),
-        ("yes", "pending", "it has written more than 1048576 bytes to its standard output"),
+        ("yes", "pending", "it has written more than 33554432 bytes to its standard output"),
         ("sleep 60 & setsid sleep 60 & env -i setsid sleep 60 & echo 1", "done", 1),
     ],
     ids=["JSON", "text", "an error", "for good", "killed", "a gigabyte", "daemons"],

@@ -61,7 +61,8 @@ def test_any_bytes_give_messages_or_a_refusal_however_they_arrive(encoding, at, 
     assert read(data, size) == read(data, 10_000)
 
 
+@pytest.mark.slow
 def test_an_endless_line_is_refused():
     chunks = itertools.chain(['{"payload": {"text": "'], itertools.repeat("a" * 2**20))
-    with pytest.raises(InvalidEnvelope, match="at most 1048576 bytes"):
+    with pytest.raises(InvalidEnvelope, match="at most 33554432 bytes"):
         list(MessageReader({}).batches(chunks))

@@ -211,7 +211,7 @@ def test_errors_say_what_to_do(command, tokens):
         (409, None, "POST", "/v1/tasks", {**MESSAGE, "payload": {"n": 2}}, shop),
         (422, "sender", "POST", "/v1/tasks", {**other, "sender": "boss"}, shop),
         (422, "priority", "POST", "/v1/tasks", [other, {**other, "message_id": "m-3", "priority": 10}], shop),
-        (422, "payload", "POST", "/v1/tasks", {**other, "payload": {"n": "x" * 1_048_576}}, shop),
+        (422, "payload", "POST", "/v1/tasks", {**other, "payload": {"n": "x" * 2**25}}, shop),
         (400, None, "POST", "/v1/tasks", '{"to": "default", "payload": {"n": NaN}}', shop),
         (422, "\ud800", "POST", "/v1/tasks", {**other, "\ud800": 1}, shop),
         (422, "message_id", "POST", "/v1/tasks", {**other, "message_id": "\0"}, shop),

@@ -11,8 +11,9 @@ import pytest
 import standardwebhooks
 
 from recovery import InvalidEnvelope, Queue, Unavailable
-from recovery.http.requests import BODY_BYTES_MAX
+from recovery.http.requests import body_bytes_max
 from recovery.http.routes.webhook_kinds import GITHUB_BYTES_MAX
+from recovery.model.validation import JSON_BYTES_MAX
 from tests.http.webhooks import PULL, github, post, refused, standard
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.plugins.queues import also_async
@@ -150,7 +151,7 @@ def test_14_2_svix_signs_under_other_names(api, queue):
 
 def test_the_documented_proxy_lets_the_largest_bodies_through():
     mebibytes = re.search(r"client_max_body_size (\d+)m;", (ROOT / "docs/integrations/service.md").read_text())[1]
-    assert int(mebibytes) * 2**20 >= max(GITHUB_BYTES_MAX, BODY_BYTES_MAX)
+    assert int(mebibytes) * 2**20 >= max(GITHUB_BYTES_MAX, body_bytes_max(JSON_BYTES_MAX))
 
 
 @in_rounds

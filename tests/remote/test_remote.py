@@ -27,7 +27,7 @@ from tests.plugins.agents import call, talk
 from tests.plugins.commands import HANDLERS, Command, on_sqlite, wait_for
 from tests.plugins.service import Api
 
-LARGE = [Envelope(f"large-{number}", "shop", {"text": "x" * 1_000_000}) for number in range(17)]
+LARGE = [Envelope(f"large-{number}", "shop", {"text": "x" * 1_000_000}) for number in range(68)]
 
 
 @pytest.fixture

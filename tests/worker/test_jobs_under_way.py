@@ -205,7 +205,7 @@ def test_4_44_the_error_for_a_large_position_names_its_largest_argument(queue, f
 def test_4_20_a_huge_argument_is_refused_before_it_is_converted(name, check_arguments):
     function = App().task(lambda rows: None, name="load", check_arguments=check_arguments)
     for value in (HUGE[name](), Report(HUGE[name]())):
-        with pytest.raises(InvalidEnvelope, match="The argument rows of load must have at most 100000 values"):
+        with pytest.raises(InvalidEnvelope, match="The argument rows of load must have at most 1000000 values"):
             function.message(value)
 
 
@@ -219,8 +219,8 @@ def test_4_20_a_serializer_may_make_a_huge_value_small(queue):
     def first_half(ids: list[ids_type]) -> ids_type:
         return ids[0][: len(ids[0]) // 2]
 
-    task = run_request(queue, app, queue.send(first_half.message([range(1_000_000)])).task_id)
-    assert task.result == [0, 500_000]
+    task = run_request(queue, app, queue.send(first_half.message([range(10_000_000)])).task_id)
+    assert task.result == [0, 5_000_000]
 
 
 @on_sqlite
@@ -230,7 +230,7 @@ def test_4_41_a_huge_result_of_a_batch_fails_only_its_task(queue):
     task_ids = [ack.task_id for ack in queue.send_all([count.message([2]), count.message([10**10])])]
     run_claimable(queue, app)
     assert queue.task(task_ids[0]).result == [[0, 1]]
-    assert "at most 100000 values" in queue.task(task_ids[1]).reason
+    assert "at most 1000000 values" in queue.task(task_ids[1]).reason
 
 
 @on_sqlite
@@ -241,5 +241,5 @@ def test_11_6_a_huge_field_that_a_model_leaves_out_does_not_count(queue):
         rows: list[int] = pydantic.Field(exclude=True)
 
     app = App()
-    job = app.task(lambda task: task.once(lambda: Summary(3, [0] * 250_000)), name="job", steps=True)
+    job = app.task(lambda task: task.once(lambda: Summary(3, [0] * 2_500_000)), name="job", steps=True)
     assert run_request(queue, app, queue.send(job.message()).task_id).result == {"total": 3}

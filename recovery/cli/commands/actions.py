@@ -29,12 +29,21 @@ from recovery.cli.options import (
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, wrapped
 from recovery.model.encoding.canonical import reply_id
+from recovery.model.excerpts import Reading, reading
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import quoted_label
 from recovery.model.states import CANCELLED, DEAD, OUTCOME_UNKNOWN, TASK_ENDED
 from recovery.model.suggestions import suggested
 from recovery.queue import database_runtime
-from recovery.queue.selection import RETRY_BATCH, BulkCancel, matching_tasks, to_cancel, to_retry, with_unknown_outcome
+from recovery.queue.selection import (
+    RETRY_BATCH,
+    BulkCancel,
+    matching_tasks,
+    retry_batch_size,
+    to_cancel,
+    to_retry,
+    with_unknown_outcome,
+)
 from recovery.short_ids import short_id
 from recovery.storage.settings import is_service
 
@@ -89,7 +98,7 @@ def retry(
     """
     _check_retry_selection(task_id, wanted, skip_unknown=skip_unknown)
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)
             task = (latest_retry(queue, explanation.task) or explanation).task
@@ -129,7 +138,8 @@ def retry(
                 yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}{hint}"
 
         # The service commits each retry separately, so use batches of one to print every committed retry.
-        run_in_batches(list(reversed(names)), run_again, 1 if now or is_service(database.url) else RETRY_BATCH)
+        is_single = now or task_id is not None or is_service(database.url)
+        run_in_batches(list(reversed(names)), run_again, 1 if is_single else retry_batch_size(queue, wanted))
 
 
 def _check_retry_selection(task_id: str | None, wanted: TaskFilter, *, skip_unknown: bool) -> None:
@@ -254,7 +264,7 @@ def replay(
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Specify one task, or select replies with --all or --to.")
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)
             (named_id,) = single_task_label(explanation.task, dry_run=dry_run)

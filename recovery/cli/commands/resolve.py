@@ -35,6 +35,7 @@ from recovery.cli.options import (
 )
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.parsing import parsed_json
+from recovery.model.excerpts import Reading, reading
 from recovery.model.messages import NO_RESULT
 from recovery.model.states import CANCELLED, OUTCOME_UNKNOWN, TASK_BAD_ENDS
 from recovery.model.suggestions import suggested
@@ -77,7 +78,7 @@ def resolve(
             "--result applies to a single task. Specify one, or omit --result to close all matching tasks."
         )
     value = _parsed(result)
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)
             warnings = (

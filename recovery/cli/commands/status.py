@@ -19,6 +19,7 @@ from recovery.model import states
 from recovery.model.chunks import unchanged_text
 from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
+from recovery.model.excerpts import Reading, reading
 from recovery.model.failures import short_error
 from recovery.model.labels import listed_label, paused_tenants_in, subject_of
 from recovery.model.logs import Log
@@ -50,7 +51,7 @@ QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
 def status(*, totals: Totals = None, database: Database, as_json: AsJson = False) -> None:
     """Show waiting and running tasks, workers, and what needs attention."""
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         if as_json:
             print(json.dumps(status_document(queue, totals=totals is not False)))
         else:
@@ -70,7 +71,7 @@ def watch(
 ) -> None:
     """Show the output of `status`, and keep it up to date. Press Ctrl-C to exit."""
     clear = "\x1b[H\x1b[2J" if sys.stdout.isatty() else ""
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         try:
             while True:
                 lines = [cut(f"{time.strftime('%H:%M:%S')}  {without_secrets(database.url)}"), "", *overview(queue)]
@@ -251,7 +252,7 @@ def running_label(task: Task, now: float) -> str:
 def pause(*, name: QueueName, tenant: OneTenant = None, by: By = None, why: Why = None, database: Database) -> None:
     """Stop workers from claiming tasks from QUEUE, or those of one tenant. Running tasks continue."""
     subject = _paused_subject(name, tenant)
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         queue.pause(name, by, why, tenant=WHOLE_QUEUE if tenant is None else tenant)
         if tenant is not None and not queue.tasks(queue=name, tenant=tenant, state=states.OPEN, limit=1):
             print(f"Warning: {subject} has no open task. Check its spelling.", file=sys.stderr)
@@ -266,7 +267,7 @@ def unpause(*, name: QueueName, tenant: OneTenant = None, by: By = None, databas
     This also ends automatic pauses, such as after repeated failures. Tasks that were delayed by such a pause can be
     claimed right away. A tenant that was paused with --tenant or whole_tenant=True needs --tenant here too.
     """
-    with database.open() as queue:
+    with database.open() as queue, reading(Reading.EXCERPTS):
         was_paused = queue.unpause(name, by, tenant=WHOLE_QUEUE if tenant is None else tenant)
         remaining = [paused_tenants_in(status) for status in queue.queues(with_ended=False) if status.queue == name]
     subject = _paused_subject(name, tenant)

@@ -19,8 +19,8 @@ from recovery.model.messages import generated_id
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import JSON_BYTES_MAX
 
-CHARACTERS_MAX: Final = 8 * JSON_BYTES_MAX
-"""The maximum length of one message's JSON text. Escape sequences can make a payload up to six times as long."""
+CHARACTERS_MAX: Final = 2 * JSON_BYTES_MAX
+"""The maximum length of one message's JSON text. It leaves room for escapes and spaces."""
 TOKEN_CHARACTERS_MAX: Final = 12
 """The maximum length of an incomplete JSON token or escape sequence.
 

@@ -55,7 +55,7 @@ class WebhookApi:
 
     async def _answer(self, request: Request) -> Response:
         name = request.path_params["name"]
-        bytes_max = BODY_FACTOR * self._runtime.settings.json_bytes_max
+        bytes_max = BODY_FACTOR * self._runtime.settings.for_webhooks().json_bytes_max
         request = await read_ahead(request, bytes_max)  # GitHub hangs up after 10 seconds, and does not retry.
         outage = None
         try:

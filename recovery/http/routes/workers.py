@@ -23,7 +23,6 @@ from recovery.http.inputs import (
 )
 from recovery.http.problems import JsonResponse
 from recovery.http.requests import (
-    BODY_BYTES_MAX,
     owner_prefix,
 )
 from recovery.http.routing import Routes
@@ -115,4 +114,5 @@ async def forget_worker(context: Context, owner: Owner) -> Response:
 async def show_token(context: Context) -> Response:
     """Return your token's permissions, and the settings that workers need, such as the lease time and size limits."""
     limits = {name: getattr(context.queue.settings, name) for name in REPORTED_SETTINGS}
-    return JsonResponse(asdict(context.access) | limits | {"request_bytes_max": BODY_BYTES_MAX, "protocol": PROTOCOL})
+    limits["request_bytes_max"] = context.service.body_bytes_max
+    return JsonResponse(asdict(context.access) | limits | {"protocol": PROTOCOL})

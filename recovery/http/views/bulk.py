@@ -30,7 +30,7 @@ from recovery.model.messages import Access, Actor, AuthContext, Task
 from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK_OPEN
 from recovery.operations.activity import database_time
 from recovery.queue import Queue, database_runtime
-from recovery.queue.selection import RETRY_BATCH, BulkCancel, spares_started, to_cancel, to_retry
+from recovery.queue.selection import RETRY_BATCH, BulkCancel, retry_batch_size, spares_started, to_cancel, to_retry
 from recovery.short_ids import SHORT_ID_CHARACTERS, short_id
 
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
@@ -85,6 +85,8 @@ async def act(site: Site, request: Request, access: Access) -> Response:
     after = await site.service.find_visible(fields["after"], access) if "after" in fields else None
     has_rate_limit = action == "retry" and access.rate is not None
     size = min(RETRY_BATCH, parse_rate(access.rate).messages) if has_rate_limit else RETRY_BATCH
+    if action == "retry":
+        size = await call(retry_batch_size, queue, wanted, size)
     confirmed = set(fields.get("confirmed", "").split("-"))
     matches = _matching_tasks(queue, action, wanted, access, after)
     chosen = (task for task in matches if action != "cancel" or _confirmation_of(task, wanted) in confirmed)

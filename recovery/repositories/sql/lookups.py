@@ -13,6 +13,7 @@ from recovery.errors import NotFound, Unauthorized
 from recovery.model import states
 from recovery.model.encoding import canonical
 from recovery.model.encoding.canonical import retry_id
+from recovery.model.excerpts import wants_excerpts
 from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, is_among
@@ -26,7 +27,7 @@ class LookupSql(Sql):
 
     def task(self, task_id: str) -> Task | None:
         """Return the task with this id, or None if there is none."""
-        row = self.stored(task_id)
+        row = self.stored(task_id, excerpts=wants_excerpts())
         return None if row is None else self.with_retries([as_task(row)])[0]
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
@@ -35,17 +36,19 @@ class LookupSql(Sql):
         A task past its deadline is reported as expired, even if the database does not say so yet.
         """
         self.actor(task_id, by, may_be_recipient=True)
-        row = self.latest_retry(self.existing(task_id))
+        # Read excerpts first, because this is polled for as long as the task is open.
+        row = self.latest_retry(self.existing(task_id, excerpts=True), excerpts=True)
         if row.state in states.TASK_ENDED:
-            return as_task(row)
+            return as_task(self.whole(row))
         if row.is_late():  # The deadline has passed, but the task is not marked as expired yet.
-            return replace(as_task(row), state=states.EXPIRED, reason=states.DEADLINE_REACHED, ended_at=row.deadline)
+            task = as_task(self.whole(row))
+            return replace(task, state=states.EXPIRED, reason=states.DEADLINE_REACHED, ended_at=row.deadline)
         return None
 
-    def latest_retry(self, row: StoredTaskRow) -> StoredTaskRow:
+    def latest_retry(self, row: StoredTaskRow, *, excerpts: bool = False) -> StoredTaskRow:
         """Return the latest retry of a task, or the task itself if it has none."""
         while row.state not in (*states.TASK_OPEN, states.DONE):  # Open and done tasks cannot have a retry.
-            if (retry := self.stored(retry_id(row.sender, row.task_id))) is None:
+            if (retry := self.stored(retry_id(row.sender, row.task_id), excerpts=excerpts)) is None:
                 break
             row = retry
         return row
@@ -89,7 +92,7 @@ class LookupSql(Sql):
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)
         principal = checked_text(by.principal, "by")
-        row = self.stored(task_id)
+        row = self.stored(task_id, excerpts=True)
         is_own = row is not None and (principal == row.sender or (may_be_recipient and principal == row.reply_to))
         if not is_own and principal not in self.settings.operators:
             raise Unauthorized("This principal may not do this. Only the task's sender or an operator may.")
@@ -124,23 +127,28 @@ class LookupSql(Sql):
 
     def details(self, task_id: str) -> Any:
         """Return the details that a claim of this task would have."""
-        query = sa.select(details_column(self.tables)).where(self.tables.inbox.c.task_id == task_id)
+        inbox = self.tables.inbox
+        query = sa.select(details_column(self.tables, inbox)).where(inbox.c.task_id == task_id)
         return json.loads(self.execute(query).scalar() or "null")
 
-    def stored(self, task_id: str) -> StoredTaskRow | None:
-        """Return the row of a task, with its message and its result, or None."""
-        return self.stored_batch([task_id]).get(task_id) if is_text_key(task_id) else None
+    def stored(self, task_id: str, *, excerpts: bool = False) -> StoredTaskRow | None:
+        """Return the row of a task, with its message and its result, or None. For `excerpts`, see `stored_tasks`."""
+        return self.stored_batch([task_id], excerpts=excerpts).get(task_id) if is_text_key(task_id) else None
 
-    def existing(self, task_id: str) -> StoredTaskRow:
+    def existing(self, task_id: str, *, excerpts: bool = False) -> StoredTaskRow:
         """Return the row of a task, with its message and its result. Raises NotFound if the task does not exist."""
-        row = self.stored(task_id)
+        row = self.stored(task_id, excerpts=excerpts)
         if row is None:
             raise NotFound(task_id)
         return row
 
-    def stored_batch(self, task_ids: Sequence[str]) -> dict[str, StoredTaskRow]:
+    def whole(self, row: StoredTaskRow) -> StoredTaskRow:
+        """Return the row of a task without excerpts. Raises NotFound if the task has just been deleted."""
+        return self.existing(row.task_id) if row.has_excerpt else row
+
+    def stored_batch(self, task_ids: Sequence[str], *, excerpts: bool = False) -> dict[str, StoredTaskRow]:
         """Return the rows of the given tasks, with their messages and results, keyed by task id."""
-        tasks = tasks_by_id(self.tables, is_one=len(task_ids) == 1)
+        tasks = tasks_by_id(self.tables, is_one=len(task_ids) == 1, excerpts=excerpts)
         rows = self.fetch(StoredTaskRow, tasks, **among_parameter("task_ids", task_ids))
         return {row.task_id: row for row in rows}
 

@@ -16,6 +16,7 @@ from recovery.model.messages import Claim, Task
 from recovery.model.options import PRIORITY_MAX, STORED_OPTIONS
 from recovery.repositories.sql.common import by_number, first_by, is_among, joined_by_number
 from recovery.repositories.sql.entries import RESOLVE, SUPERSEDED, TASK
+from recovery.repositories.sql.excerpts import COPIED_COLUMNS, PAYLOAD, RESULT, is_excerpt_of, size_of
 from recovery.repositories.sql.limits.budgets import budget_column, cost_columns, rounded
 from recovery.repositories.sql.rows import ClaimableRow, MessageRow, StoredTaskRow
 from recovery.storage.backends.sql import is_same, json_values, unindexed_number, unindexed_text
@@ -40,6 +41,8 @@ CLAIMED_COLUMNS: Final = tuple(
         )
     )
 )
+SHORT_PAYLOAD_BYTES: Final = 16_384
+"""The size up to which the claim query reads payloads. Longer ones are read only as far as they fit into the claim."""
 _NAMED_IN_CLAIM: Final = ("available_at", "received_at", *CLAIMED_OPTIONS)
 _new_claim: Final = fast_constructor(Claim)
 
@@ -50,6 +53,8 @@ class ClaimableTaskRow(ClaimableRow, MessageRow):
     queue: str
     priority: int
     deadline: float
+    size_bytes: int
+    # In a row of the claim query, a long payload is None, and so are the other columns of its message.
     payload: str
     # The task's checkpoint.
     data: str | None
@@ -118,25 +123,35 @@ def last_pending(tasks: Any, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
     return first_by(pending.correlate_except(tasks), tasks.c.priority, tasks.c.available_at.desc())
 
 
-def with_messages(tables: Tables, rows: sa.Subquery) -> sa.Select[Any]:
+def with_messages(tables: Tables, rows: sa.Subquery, *, with_long: bool = False) -> sa.Select[Any]:
     """Join a subquery of locked tasks to their messages, checkpoints and budgets, in order to build claims.
 
     The subquery must select every task column that is listed in `CLAIMED_COLUMNS`.
     """
     inbox = tables.inbox
     checkpoints = tables.checkpoints
-    message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, inbox.c.payload, checkpoints.c.data)
+    body = inbox.alias("m")
+    size = size_of(tables, inbox.c.payload, rows)
+    message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, body.c.payload, checkpoints.c.data)
     names = [name for name in CLAIMED_COLUMNS if name not in ("budget_usd", "details")]
-    columns = [*((rows if name in tables.tasks.c else inbox).c[name] for name in names), details_column(tables)]
-    budget = (inbox.c.root, budget_column(tables, rows.c.budget_usd))
-    claimed = sa.select(*columns, *message, *budget, NOW.label("now"))
+    columns = [*((rows if name in tables.tasks.c else body).c[name] for name in names), details_column(tables, body)]
+    budget = (body.c.root, budget_column(tables, rows.c.budget_usd, body.c.root))
+    claimed = sa.select(*columns, *message, *budget, size.label("size_bytes"), NOW.label("now"))
     claimed = claimed.join_from(rows, inbox, is_same(inbox.c.number, rows.c.number))
+    is_read = sa.true() if with_long else size <= sa.literal_column(str(SHORT_PAYLOAD_BYTES))
+    claimed = claimed.outerjoin(body, is_same(body.c.number, rows.c.number) & is_read)
     return claimed.outerjoin(checkpoints, is_same(checkpoints.c.number, rows.c.number))
 
 
-def details_column(tables: Tables) -> sa.Label[Any]:
+@cache
+def with_long_payloads(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
+    """Build the query that reads the locked tasks in `:numbers` as the claim query does, whatever their size."""
+    rows = sa.select(tables.tasks).where(is_among(tables.tasks.c.number, "numbers", is_one=is_one))
+    return with_messages(tables, rows.subquery("locked"), with_long=True)
+
+
+def details_column(tables: Tables, inbox: sa.FromClause) -> sa.Label[Any]:
     """Build an SQL column with a message's details, or NULL if its workflow has taken steps without them."""
-    inbox = tables.inbox
     steps = tables.steps
     of_task = sa.select(steps.c.has_details.is_(None)).where(steps.c.number == inbox.c.number).correlate(inbox)
     began_without = first_by(of_task, steps.c.step, steps.c.item).scalar_subquery()
@@ -157,24 +172,41 @@ def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any
 
 
 @cache
-def stored_tasks(tables: Tables, *, by_id: bool = False) -> sa.Select[Any]:
-    """Select tasks with their messages and results. Add a condition on the tasks, or with `by_id` on the inbox."""
+def stored_tasks(tables: Tables, *, by_id: bool = False, excerpts: bool = False) -> sa.Select[Any]:
+    """Select tasks with their messages and results. Add a condition on the tasks, or with `by_id` on the inbox.
+
+    With `excerpts`, large payloads and results are not read, and the rows have their excerpts instead.
+    """
     tasks = tables.tasks
     inbox = tables.inbox
     outbox = tables.outbox
-    of_message = [column for column in inbox.c if column.name != "number"]
+    first, second = (inbox, tasks) if by_id else (tasks, inbox)
+    joined = joined_by_number(first, second, outbox)
+    content: dict[str, Any] = {column.name: column for column in (*inbox.c, outbox.c.result) if column.name != "number"}
+    has_excerpt: sa.ColumnElement[bool] = sa.false()
+    if excerpts:
+        of_payload = tables.excerpts.alias("of_payload")
+        of_result = tables.excerpts.alias("of_result")
+        joined = joined.outerjoin(of_payload, is_excerpt_of(of_payload, tasks, PAYLOAD))
+        joined = joined.outerjoin(of_result, is_excerpt_of(of_result, tasks, RESULT))
+        copies = {name: of_payload.c[name] for name in COPIED_COLUMNS}
+        copies |= {PAYLOAD: of_payload.c.excerpt, RESULT: of_result.c.excerpt}
+        content |= {name: sa.func.coalesce(copy, content[name]).label(name) for name, copy in copies.items()}
+        content["details"] = sa.case((of_payload.c.number.is_(None), inbox.c.details)).label("details")
+        has_excerpt = of_payload.c.number.is_not(None) | of_result.c.number.is_not(None)
     chain = [
         sa.select(other.c.task_id).where(other.c.number == link).scalar_subquery().label(f"{link.name}_id")
-        for link, other in ((link, inbox.alias(link.name)) for link in (inbox.c.parent, inbox.c.root, tasks.c.caller))
+        for link, other in (
+            (link, inbox.alias(link.name)) for link in (content["parent"], content["root"], tasks.c.caller)
+        )
     ]
     is_resolution = (tables.journal.c.number == tasks.c.number, tables.journal.c.subject == RESOLVE)
     resolved_at = sa.select(sa.func.max(tables.journal.c.ended_at)).where(*is_resolution).label("resolved_at")
     of_task = [column for column in tasks.c if column.name != "budget_usd"]
-    budget_and_costs = [budget_column(tables, tasks.c.budget_usd), *cost_columns(tables)]
-    stored = sa.select(*of_task, *budget_and_costs, *of_message, *chain, outbox.c.result, resolved_at, NOW.label("now"))
+    budget_and_costs = [budget_column(tables, tasks.c.budget_usd, content["root"]), *cost_columns(tables)]
+    stored = sa.select(*of_task, *budget_and_costs, *content.values(), *chain, resolved_at, NOW.label("now"))
     stored = stored.add_columns(_started_at(tables), _superseded_by(tables), *_progress_columns(tables))
-    first, second = (inbox, tasks) if by_id else (tasks, inbox)
-    return stored.select_from(joined_by_number(first, second, outbox))
+    return stored.add_columns(has_excerpt.label("has_excerpt")).select_from(joined)
 
 
 def _started_at(tables: Tables) -> sa.Label[Any]:
@@ -205,9 +237,10 @@ def _progress_columns(tables: Tables) -> list[sa.Label[Any]]:
 
 
 @cache
-def tasks_by_id(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
+def tasks_by_id(tables: Tables, *, is_one: bool, excerpts: bool = False) -> sa.Select[Any]:
     """Build the query that reads tasks by id, with their messages and results."""
-    return stored_tasks(tables, by_id=True).where(is_among(tables.inbox.c.task_id, "task_ids", is_one=is_one))
+    stored = stored_tasks(tables, by_id=True, excerpts=excerpts)
+    return stored.where(is_among(tables.inbox.c.task_id, "task_ids", is_one=is_one))
 
 
 @cache

@@ -141,6 +141,8 @@ class StoredTaskRow(NamedTaskRow):
     root_id: str | None
     caller_id: str | None
     result: str | None
+    # Whether `payload` or `result` is only an excerpt.
+    has_excerpt: bool
     resolved_at: float | None
     budget_usd: float | None
     has_default_attempts: bool | None

@@ -80,17 +80,22 @@ def quoted_name(connection: sa.Connection, table: sa.Table) -> str:
     return ".".join(map(connection.dialect.identifier_preparer.quote_identifier, parts))
 
 
-class byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
-    """A SQL function that returns the length of a string in bytes."""
+class stored_byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
+    """A SQL function that returns the length in bytes of a text column, given its recorded length or NULL.
+
+    PostgreSQL knows the length without reading the text, so only SQLite looks at the recorded one.
+    """
 
     type = sa.Integer()
     inherit_cache = True
 
 
-@compiles(byte_length)
-def _byte_length(element: Any, compiler: Any, **options: Any) -> str:
-    text = compiler.process(element.clauses, **options)
-    return f"octet_length({text})" if compiler.dialect.name == "postgresql" else f"length(CAST({text} AS BLOB))"
+@compiles(stored_byte_length)
+def _stored_byte_length(element: Any, compiler: Any, **options: Any) -> str:
+    text, recorded = (compiler.process(clause, **options) for clause in element.clauses)
+    if compiler.dialect.name == "postgresql":
+        return f"octet_length({text})"
+    return f"coalesce({recorded}, length(CAST({text} AS BLOB)))"
 
 
 class rounded_down(FunctionElement[int]):  # noqa: N801 - a SQL function

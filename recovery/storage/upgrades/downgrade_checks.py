@@ -24,7 +24,7 @@ BOOKKEEPING: Final = frozenset(
         *("tasks.isolated_at", "tasks.key_taken_at", "tasks.has_default_attempts", "tasks.burst_at"),
         *("tasks.first_due_at", "task_steps.taken_at", "task_schedules.declared_at"),
         *("tokens.rate_used", "tokens.rate_used_at", "tasks.seen_available_at", "task_limits.last_turns"),
-        *("tasks.chunks", "task_steps.has_details"),
+        *("tasks.chunks", "task_steps.has_details", "task_excerpts"),
     }
 )
 """The tables and columns that hold nothing that a user has stored."""

@@ -68,8 +68,9 @@ class SmallCalls:
         """Describe the queue's limits, or return None if they keep no task waiting."""
         with suppress(RecoveryError):
             for status in self._queue.queues(with_ended=False):
-                if status.queue == queue and (limit := status.limit) is not None:
-                    if limit.reason is None:
+                if status.queue == queue:
+                    # Without a limit, the claims were cut short by the size of their payloads.
+                    if (limit := status.limit) is None or limit.reason is None:
                         return None
                     values = start_limits_of(limit)
                     return ", ".join(f"{name}={value}" for name, value in values.items() if name != "fair")

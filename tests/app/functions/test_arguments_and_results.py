@@ -439,5 +439,5 @@ def test_4_20_a_set_is_sorted_unless_it_has_its_own_serializer():
 
 def test_a_payload_that_is_too_large_says_where_to_put_a_file(open_queue):
     scan = App().task(lambda data: None, name="scan")
-    with pytest.raises(InvalidEnvelope, match="in a row of your own, and send its id"):
-        open_queue(principal="shop").send(scan.message("x" * 2_000_000))
+    with pytest.raises(InvalidEnvelope, match="json_bytes_max, or put the data in an object store"):
+        open_queue(principal="shop", json_bytes_max=1_000).send(scan.message("x" * 1_000))

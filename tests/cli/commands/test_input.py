@@ -91,7 +91,8 @@ def test_attachments_follow_the_text(command):
     (command.folder / "notes").write_text("Zoë", encoding="utf-16")
     command.run("send", "--as", "me", "Review", "--attach", "-", "--attach", "notes", stdin="DIFF")
     command.run("send", "--as", "me", "Review", "-", stdin="DIFF")
-    assert "larger than 1048576 bytes" in command.run("send", "--as", "me", "--attach", "-", stdin="x" * 2**21).err
+    too_large = command.run("send", "--as", "me", "--attach", "-", stdin="x" * (2**25 + 1))
+    assert "larger than 33554432 bytes" in too_large.err
     assert "binary" in command.run("send", "--as", "me", "--attach", "/dev/zero").err
     assert payloads(command) == [{"prompt": "Review\n\nDIFF\n\nnotes:\nZoë"}, {"prompt": "Review\n\nDIFF"}]
 

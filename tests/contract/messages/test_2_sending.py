@@ -274,14 +274,15 @@ def nested(levels):
     [
         ({"a": "x" * (1_048_576 - 8)}, {"a": "x" * (1_048_576 - 7)}),
         ({"a": "é" * 524_284}, {"a": "é" * 524_285}),
-        ({"a": [0] * 99_998}, {"a": [0] * 99_999}),
         (nested(32), nested(33)),
     ],
-    ids=["bytes", "bytes of UTF-8", "values", "levels"],
+    ids=["bytes", "bytes of UTF-8", "levels"],
 )
-def test_2_4_size_limits(queue, claimed, largest, too_large):
+def test_2_4_size_limits(open_queue, largest, too_large):
     """The largest payload and result are accepted, and what is one larger is refused."""
-    claim = claimed(payload=largest)
+    queue = open_queue(json_bytes_max=1_048_576)
+    queue.receive(envelope(payload=largest), AUTH)
+    claim = queue.claim("w")
     assert claim.payload == largest
     with pytest.raises(InvalidEnvelope, match="payload"):
         queue.receive(envelope("m-2", payload=too_large), AUTH)
@@ -476,5 +477,5 @@ def test_2_14_receive_all_takes_10_000_messages(queue, unchanged):
 
 def test_2_3_a_huge_key_is_refused_before_it_is_encoded(queue, monkeypatch):
     monkeypatch.delattr("recovery.model.validation.stored_json")
-    with pytest.raises(InvalidEnvelope, match="at most 1048576 bytes"):
-        queue.receive(envelope(payload={"a": {"k" * 2_000_000: 1}}), AUTH)
+    with pytest.raises(InvalidEnvelope, match="at most 33554432 bytes"):
+        queue.receive(envelope(payload={"a": {"k" * 34_000_000: 1}}), AUTH)

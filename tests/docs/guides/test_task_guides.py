@@ -378,27 +378,16 @@ def test_only_approved_commits_are_published(project):
     assert project.results(acks) == [None if number in BAD else {"commit": number} for number in FEW]
 
 
-def test_each_upload_is_scanned_and_deleted(project):
-    uploads = """
-    import uuid
-    uploads = sa.Table(
-        "uploads", sa.MetaData(), sa.Column("id", sa.String, primary_key=True), sa.Column("data", sa.LargeBinary)
-    )
+def test_each_upload_is_scanned(project):
+    setup = """
     app = recovery.App(session=Session, principal="shop")
     count_pages = len
     """
-    jobs = project.load("jobs", SESSION, uploads, example("handlers", "def upload"))
-    jobs.uploads.create(project.queue.engine)
+    jobs = project.load("jobs", SESSION, setup, example("handlers", "def scan"))
     project.work("--app jobs:app")
-
-    def upload(number):
-        with jobs.Session.begin() as session:
-            return jobs.upload(session, b"\xff" * (2_000_000 if number == 0 else number))
-
-    acks = project.in_threads(upload)
+    acks = project.in_threads(lambda number: jobs.scan.send(b"\xff" * (2_000_000 if number == 0 else number)))
     project.finish()
     assert project.results(acks) == [2_000_000, *NUMBERS[1:]]
-    assert project.sql("SELECT id FROM uploads") == []
 
 
 def test_each_notification_runs_in_the_queue_that_its_sender_chose(project):

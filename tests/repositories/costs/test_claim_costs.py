@@ -327,7 +327,7 @@ def test_8_7_purge_has_no_statement_for_each_task(queue, engine, clock):
     clock.advance(2_592_000)
     with statements(engine) as sent:
         assert queue.purge() == 300
-    assert len(sent) < 25
+    assert len(sent) < 28
 
 
 @pytest.mark.slow

@@ -146,7 +146,7 @@ class WebhookSql(Sql):
         self._use_rate(webhook)
         payload = payload_of(webhook, event)
         message = message_from(
-            webhook.name, webhook.to, payload, self.settings, message_id=event.delivery_id, **options
+            webhook.name, webhook.to, payload, self.settings.for_webhooks(), message_id=event.delivery_id, **options
         )
         (ack,) = MessageSql(self.unit).receive_within_limits([message])
         if not ack.duplicate:
@@ -160,7 +160,9 @@ class WebhookSql(Sql):
         """
         assert webhook.emit is not None
         name = text_key_of(webhook.emit, event.body, "emit")
-        message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
+        message = event_message(
+            name, payload_of(webhook, event), webhook.to, webhook.name, self.settings.for_webhooks()
+        )
         try:
             ack = EventSql(self.unit).emit(message)
         except PayloadCollision:

@@ -77,12 +77,8 @@ def rounded(usd: float | None) -> float | None:
     return None if usd is None else round(float(usd), DIGITS)
 
 
-def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
-    """Build an SQL column with the cost budget that applies to a task, which is the budget of its root task.
-
-    Use it in a query on the inbox table.
-    """
-    root = tables.inbox.c.root
+def budget_column(tables: Tables, own: sa.ColumnElement[Any], root: sa.ColumnElement[Any]) -> sa.Label[Any]:
+    """Build an SQL column with the cost budget that applies to a task, which is the budget of its root task."""
     first = tables.tasks.alias("first_task")
     of_root = sa.select(first.c.budget_usd).where(first.c.number == root).scalar_subquery()
     # `own` is the task's own budget column, which is used if the task is itself the root.

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.repositories.sql.common import Sql, among_parameter, is_among, joined_by_number
 from recovery.repositories.sql.entries import DATABASE, RESTORE, RETENTION, JournalEntrySql
+from recovery.repositories.sql.excerpts import ExcerptSql, or_excerpt
 from recovery.repositories.sql.locking import NOT_RESUMABLE, TaskLeases
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position
@@ -75,10 +76,12 @@ class RetentionSql(Sql):
         return None if seconds is None else float(seconds)
 
     def delete_after(self, number: int) -> PurgeResult:
-        """Delete up to 1,000 old tasks, scanning from just after the given task number.
+        """Delete up to 1,000 old tasks, or fewer if they are large, scanning from just after the given task number.
 
         A root task is deleted together with its descendants and retries.
         """
+        if number == 0:
+            ExcerptSql(self.unit).delete_stale()
         if JournalEntrySql(self.unit).was_upgraded_within(self.settings.retention_seconds):
             return PurgeResult(None)
         page = self.fetch(ReceivedRow, _tasks_after(self.tables), after=number, limit=DELETED_MAX)
@@ -103,6 +106,9 @@ class RetentionSql(Sql):
                 break
         if not rows:
             return PurgeResult(after)
+        if (count := ExcerptSql(self.unit).count_in_batch([row.number for row in rows])) < len(rows):
+            rows = rows[:count]
+            after = number
         deleted = self._delete(rows)
         late_seconds = until - max(row.ended_at or 0.0 for row in rows)
         return PurgeResult(after, deleted, late_seconds, has_rival=deleted < len(rows))
@@ -115,6 +121,9 @@ class RetentionSql(Sql):
         rows, following = EarlyDeletionSql(self.unit).find_due(after)
         if not rows:
             return 0, following
+        if (count := ExcerptSql(self.unit).count_in_batch([row.number for row in rows])) < len(rows):
+            rows = rows[:count]
+            following = after
         deleted = self._delete(rows)
         # Do this last: all deleting processes share these rows, so locking them earlier could deadlock.
         DeletedRunSql(self.unit).add([row for row in rows if not row.is_part_of_caller()])
@@ -154,6 +163,7 @@ class RetentionSql(Sql):
             self.tables.costs,
             self.tables.notices,
             self.tables.deletions,
+            self.tables.excerpts,
         )
         for table in (*details, outbox, self.tables.tasks):
             self.execute(_delete(table, is_one=is_one), **numbers)
@@ -222,7 +232,7 @@ def _tasks_after(tables: Tables) -> sa.Select[*tuple[Any, ...]]:
     tasks = tables.tasks
     inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
-    rows = sa.select(*columns, inbox.c.task_id, inbox.c.root, NOW.label("now"))
+    rows = sa.select(*columns, inbox.c.task_id, or_excerpt(tables, inbox.c.root).label("root"), NOW.label("now"))
     rows = rows.select_from(joined_by_number(tasks, inbox))
     rows = rows.where(tasks.c.number > sa.bindparam("after", type_=sa.BigInteger)).order_by(tasks.c.number)
     return rows.limit(sa.bindparam("limit", type_=sa.Integer))

@@ -20,6 +20,7 @@ from recovery.model.inputs.new_messages import HOOK_PREFIX, NewMessage, message_
 from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, function_of
 from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import CANCEL, HOOK, RESOLVE, RETRY, JournalEntrySql
+from recovery.repositories.sql.excerpts import or_excerpt
 from recovery.repositories.sql.locking import TaskLeases
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
@@ -105,7 +106,7 @@ class AbandonedSql(Sql):
         tasks = self.tables.tasks
         locked = {row.number: row.task_id for row in TaskLeases(self.unit).lock(task_ids).values()}
         numbers = self.execute(sa.select(tasks.c.number).where(tasks.c.number.in_(locked), *self._needs(hook)))
-        rows = LookupSql(self.unit).stored_batch([locked[number] for number in numbers.scalars()])
+        rows = LookupSql(self.unit).stored_batch([locked[number] for number in numbers.scalars()], excerpts=True)
         messages = {task_id: message for task_id, row in rows.items() if (message := self._message(hook, row))}
         JournalEntrySql(self.unit).add_actions(hook.subject, [rows[task_id] for task_id in messages], None, None)
         return len(MessageSql(self.unit).receive(list(messages.values())))
@@ -123,7 +124,9 @@ class AbandonedSql(Sql):
         ]
         function, *others = hook.hook_functions
         if function is not None and not others:
-            conditions.append(by_number(may_have_function(inbox.c.payload, function), inbox, tasks))
+            conditions.append(
+                by_number(may_have_function(or_excerpt(self.tables, inbox.c.payload), function), inbox, tasks)
+            )
         return conditions
 
     def _has_entry(self, *subjects: str) -> sa.ColumnElement[bool]:

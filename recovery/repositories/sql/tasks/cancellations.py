@@ -118,7 +118,7 @@ class CancellationSql(Sql):
         """Return the number of the task that `cancel_latest` would cancel, if it is waiting for calls. Lock nothing."""
         task_id = self.lookups.task_id_of(task_id, by)
         self.lookups.actor(task_id, by)
-        row = self.lookups.stored(task_id)
+        row = self.lookups.stored(task_id, excerpts=True)
         return [] if row is None else suspended_among([self.lookups.latest_retry(row)])
 
     def own_holder(self, queue: str, key: str, by: Actor) -> Sequence[int]:
@@ -197,10 +197,10 @@ class CancellationSql(Sql):
 
     def _open_descendants(self, task_id: str) -> list[int]:
         """Return the numbers of the open tasks to cancel: the original task, its retries, and their descendants."""
-        first = self.lookups.stored(task_id)
+        first = self.lookups.stored(task_id, excerpts=True)
         if first is None:
             return []
-        while (earlier := self.lookups.stored(retried_task_id(first.message_id) or "")) is not None:
+        while (earlier := self.lookups.stored(retried_task_id(first.message_id) or "", excerpts=True)) is not None:
             first = earlier
         inbox = self.tables.inbox
         tasks = self.tables.tasks

@@ -8,26 +8,28 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.argument_search import has_argument, search_substrings
 from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX, canonical_json
+from recovery.model.excerpts import Reading, current_reading, wants_excerpts
 from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
 from recovery.model.fields import TIME
 from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.sql.common import Sql, by_number, first_by
 from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind
+from recovery.repositories.sql.excerpts import PAYLOAD, is_excerpt_of, or_excerpt, size_of
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.queries import as_task, decoded, stored_reason, stored_tasks
 from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
-from recovery.storage.backends.sql import byte_length, is_any, text_after, unindexed_text
+from recovery.storage.backends.sql import is_any, text_after, unindexed_text
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
@@ -46,6 +48,13 @@ class ListedRow(StoredTaskRow):
     explicit_cause: str | None
 
 
+class LargePayloads(NamedTuple):
+    """How many of some tasks have a large payload, and the size of the largest."""
+
+    task_count: int
+    bytes_max: int
+
+
 class ListSql(Sql):
     """Lists and counts the tasks that match a filter, a page at a time."""
 
@@ -62,14 +71,46 @@ class ListSql(Sql):
                 rows = self.fetch(ListedRow, self._page(wanted, numbers, newest, size, after).add_columns(cause))
                 for row in rows:
                     after = _as_listed_task(row)
-                    is_wanted = _matches_cause_and_argument(wanted, row.explicit_cause, error_of(after), after.payload)
-                    if is_wanted and wanted.function in (None, after.function):
-                        tasks.append(after)
+                    if len(tasks) < limit and self._is_listed(wanted, row, after):
+                        tasks += self._as_requested(row, after)
                 if len(rows) < size:
                     break
             if len(tasks) >= limit:
                 break
-        return LookupSql(self.unit).with_retries(tasks[:limit])
+        return LookupSql(self.unit).with_retries(tasks)
+
+    def _is_listed(self, wanted: TaskFilter, row: ListedRow, task: Task) -> bool:
+        return (
+            wanted.function in (None, task.function)
+            and _has_cause(wanted, row.explicit_cause, error_of(task))
+            and self._has_argument(wanted, row.number, task.payload, is_excerpt=row.has_excerpt)
+        )
+
+    def _as_requested(self, row: ListedRow, task: Task) -> list[Task]:
+        """Return a listed task, in full unless the caller wants excerpts. Return none if it has just been deleted."""
+        if wants_excerpts() or not row.has_excerpt:
+            return [task]
+        return [_as_listed_task(whole) for whole in LookupSql(self.unit).stored_batch([row.task_id]).values()]
+
+    def _has_argument(self, wanted: TaskFilter, number: int, payload: Any, *, is_excerpt: bool) -> bool:
+        """Return whether a task has the wanted argument. A large payload is read only if its excerpt lacks it."""
+        if wanted.argument is None or (isinstance(payload, dict) and has_argument(payload, wanted.argument)):
+            return True
+        if not is_excerpt or current_reading.get() is Reading.EXCERPTS_ONLY:
+            return False
+        inbox = self.tables.inbox
+        text: Any = self.execute(sa.select(inbox.c.payload).where(inbox.c.number == number)).scalar()
+        return self._has_argument(wanted, number, decoded(text), is_excerpt=False)
+
+    def large_payloads(self, wanted: TaskFilter) -> LargePayloads:
+        """Measure the large payloads of the tasks that match a filter, whatever their arguments."""
+        excerpts = self.tables.excerpts
+        tasks = self.tables.tasks
+        conditions = _conditions(self.tables, replace(wanted, argument=None))
+        is_wanted = sa.select(sa.and_(is_excerpt_of(excerpts, tasks, PAYLOAD), *conditions))
+        is_wanted = is_wanted.where(tasks.c.number == excerpts.c.number).correlate(excerpts)
+        measures = sa.select(sa.func.count(), sa.func.coalesce(sa.func.max(excerpts.c.size_bytes), 0))
+        return LargePayloads._make(self.execute(measures.where(is_wanted.scalar_subquery())).one())
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
         """Count the tasks that match a filter.
@@ -99,21 +140,25 @@ class ListSql(Sql):
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
-        payload = sa.null() if wanted.argument is None else by_number(inbox.c.payload, inbox, tasks)
-        rows = numbers.add_columns(explicit_cause(self.tables), tasks.c.last_error, reason, payload)
+        payload = by_number(or_excerpt(self.tables, inbox.c.payload), inbox, tasks) if wanted.argument else sa.null()
+        is_large = _is_searched_whole(self.tables)
+        rows = numbers.add_columns(explicit_cause(self.tables), tasks.c.last_error, reason, payload, is_large)
         rows = rows.order_by(tasks.c.number.desc()).limit(COUNTED_PAGE)
         page: Any = self.execute(rows).all()
         while page:
-            for number, cause, last_error, stored, text in page:
-                if _matches_cause_and_argument(
-                    wanted, cause, json.loads(stored) if stored else last_error, decoded(text)
-                ):
+            for number, cause, last_error, stored, text, is_excerpt in page:
+                has_cause = _has_cause(wanted, cause, json.loads(stored) if stored else last_error)
+                if has_cause and self._has_argument(wanted, number, decoded(text), is_excerpt=is_excerpt):
                     yield number
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
         """Return how many tasks to list on a page, stopping once their payloads and results reach `bytes_max` bytes."""
-        size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
+        payload, result = (
+            size_of(self.tables, text, self.tables.tasks)
+            for text in (self.tables.inbox.c.payload, self.tables.outbox.c.result)
+        )
+        size = payload + sa.func.coalesce(result, 0)
         count = total = 0
         for numbers in self._ranges(wanted, newest, after):
             with self.execute(self._page(wanted, numbers, newest, limit, after).with_only_columns(size)) as sizes:
@@ -145,7 +190,8 @@ class ListSql(Sql):
             conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
         order = tasks.c.number.desc() if newest else tasks.c.number
         page = sa.select(tasks.c.number).where(*conditions).order_by(order).limit(limit).correlate(None)
-        return stored_tasks(self.tables).where(is_any(tasks.c.number, page.scalar_subquery())).order_by(order)
+        stored = stored_tasks(self.tables, excerpts=True)
+        return stored.where(is_any(tasks.c.number, page.scalar_subquery())).order_by(order)
 
 
 def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
@@ -186,15 +232,16 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             chain = sa.union_all(root, sa.select(inbox.c.number).where(inbox.c.root == root.scalar_subquery()))
             condition = is_any(tasks.c.number, chain.scalar_subquery())
         case "function":
-            condition = may_have_function(inbox.c.payload, value)
+            condition = may_have_function(or_excerpt(tables, inbox.c.payload), value)
         case "argument":
-            condition = _may_have_argument(inbox.c.payload, value)
+            condition = _may_have_argument(or_excerpt(tables, inbox.c.payload), value)
+            condition |= _is_searched_whole(tables) & _may_have_argument(inbox.c.payload, value)
         case "message_id":
             is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
             own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
             condition = sa.func.replace(own_id, value, "") != own_id  # LIKE would ignore case on SQLite.
         case "title":
-            condition = inbox.c.title.regexp_match("".join(map(_in_any_case, value)))
+            condition = or_excerpt(tables, inbox.c.title).regexp_match("".join(map(_in_any_case, value)))
         case "search":
             condition = _condition(tables, "title", value) | _condition(tables, "message_id", value)
         case "error":
@@ -205,7 +252,7 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
         case "text":
             in_name = "".join(map(_in_any_case, value.removesuffix("()") or value))
             condition = _condition(tables, "search", value) | _has_in_error(tables, value)
-            condition |= _function_in(inbox.c.payload).regexp_match(in_name)
+            condition |= _function_in(or_excerpt(tables, inbox.c.payload)).regexp_match(in_name)
             if re.fullmatch("[0-9a-f]{8,}", value):
                 condition |= sa.func.substr(inbox.c.task_id, 1, len(value)) == value
         case _:
@@ -223,7 +270,8 @@ def function_name(tables: Tables) -> sa.Label[str | None]:
     """Build an SQL column with the name of a task's function, or NULL if it has none."""
     inbox = tables.inbox.alias("named")
     # Extract the name with string functions, because PostgreSQL's JSON functions fail on a NUL character.
-    return sa.select(_function_in(inbox.c.payload)).where(inbox.c.number == tables.tasks.c.number).label("function")
+    name = _function_in(or_excerpt(tables, inbox.c.payload))
+    return sa.select(name).where(inbox.c.number == tables.tasks.c.number).label("function")
 
 
 def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
@@ -265,6 +313,13 @@ def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[An
     return first_by(calls, steps.c.item)
 
 
+def _is_searched_whole(tables: Tables) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a search by argument must look beyond the excerpt of a task's payload."""
+    if current_reading.get() is Reading.EXCERPTS_ONLY:
+        return sa.false()
+    return sa.exists().where(is_excerpt_of(tables.excerpts, tables.tasks, PAYLOAD)).correlate(tables.tasks)
+
+
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:
     """Build an SQL text search that rules out payloads that cannot contain the wanted task argument.
 
@@ -289,10 +344,8 @@ def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
     )
 
 
-def _matches_cause_and_argument(wanted: TaskFilter, cause: str | None, error: str | None, payload: Any) -> bool:
-    if wanted.cause is not None and wanted.cause not in (cause, cause_of(error)):
-        return False
-    return wanted.argument is None or (isinstance(payload, dict) and has_argument(payload, wanted.argument))
+def _has_cause(wanted: TaskFilter, cause: str | None, error: str | None) -> bool:
+    return wanted.cause is None or wanted.cause in (cause, cause_of(error))
 
 
 def _in_any_case(character: str) -> str:

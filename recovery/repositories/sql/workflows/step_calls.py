@@ -7,8 +7,9 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model.workflows.steps import StepKind, step_order
-from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import comment_of
+from recovery.repositories.sql.excerpts import or_excerpt
 from recovery.repositories.sql.retries.retry_plans import StepRow
 
 TEXT_CHARACTERS: Final = 200
@@ -51,7 +52,8 @@ def step_rows(repository: Sql, number: int) -> list[StepCallRow]:
         return sa.select(column).where(column.table.c.number == called, *conditions).correlate(steps).label(column.name)
 
     def start_of_call(column: sa.Column[Any], characters: int) -> sa.Label[Any]:
-        start = sa.select(sa.func.substr(column, 1, characters)).where(column.table.c.number == called, ~is_question)
+        text = by_number(sa.func.substr(or_excerpt(tables, column), 1, characters), column.table, tasks)
+        start = sa.select(text).select_from(tasks).where(tasks.c.number == called, ~is_question)
         return start.correlate(steps).label(f"{column.name}_start")
 
     is_call = steps.c.kind == StepKind.CALL.value

@@ -1,0 +1,89 @@
+"""Excerpts of large payloads and results, which lists and the page show in their place (clause 8.24).
+
+An excerpt is JSON of the same shape, so labels, masks and filters work on it unchanged. Short values are kept. A long
+one becomes a string with its size and its start, such as `"<10.0 MB> iVBORw0…"`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from enum import Enum, auto
+from typing import Any, Final
+
+from recovery.model.encoding.canonical import stored_json
+from recovery.model.messages import FUNCTION_KEY, function_of
+from recovery.model.secrets import masked_start, masked_urls
+
+LARGE_CHARACTERS: Final = 256 * 1024
+BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The size of payloads and results at which a claim, a purge or another batch takes no further task."""
+EXCERPT_CHARACTERS: Final = 16_000
+START_CHARACTERS: Final = 200
+EXCERPTS_HEADER: Final = "Recovery-Excerpts"
+"""The request header with which the command asks the service for excerpts. An older service ignores it."""
+
+
+class Reading(Enum):
+    """How `Queue.task`, `Queue.tasks` and `Queue.explain` read large payloads and results."""
+
+    WHOLE = auto()
+    EXCERPTS = auto()
+    """They return excerpts. A search by argument still reads the payloads, one at a time."""
+    EXCERPTS_ONLY = auto()
+    """A search by argument also sees only the excerpts. The caller must tell the user so."""
+
+
+current_reading: Final = ContextVar("current_reading", default=Reading.WHOLE)
+
+
+@contextmanager
+def reading(kind: Reading) -> Iterator[None]:
+    """Choose how tasks are read during a `with` block. Claims and retries always get the whole payload."""
+    token = current_reading.set(kind)
+    try:
+        yield
+    finally:
+        current_reading.reset(token)
+
+
+def wants_excerpts() -> bool:
+    """Return whether the caller only displays or selects the tasks that it reads."""
+    return current_reading.get() is not Reading.WHOLE
+
+
+def is_large(text: str) -> bool:
+    """Return whether a payload or result, as JSON, is stored with an excerpt."""
+    return len(text) > LARGE_CHARACTERS
+
+
+def excerpt_of(text: str) -> str:
+    """Return the excerpt of a payload or result. Both are JSON texts. An object stays one, and keeps its function."""
+    value = json.loads(text)
+    excerpt = _shortened(value, EXCERPT_CHARACTERS)
+    if isinstance(value, dict) and not isinstance(excerpt, dict):
+        excerpt = {"…": excerpt}
+    if (function := function_of(value)) is not None:
+        excerpt[FUNCTION_KEY] = function
+    return stored_json(excerpt)
+
+
+def _shortened(value: Any, characters: int) -> Any:
+    """Shorten a JSON value to about this many characters. The members of an object get equal shares."""
+    if isinstance(value, dict) and value:
+        share = characters // len(value)
+        if share >= START_CHARACTERS and max(map(len, value)) <= START_CHARACTERS:
+            return {name: _shortened(member, share) for name, member in value.items()}
+    text = value if isinstance(value, str) else stored_json(value)
+    if len(text) <= characters:
+        return value
+    # Mask before cutting, because a secret is recognized by what surrounds it.
+    start = text[:EXCERPT_CHARACTERS] if isinstance(value, str) else masked_start(text[:EXCERPT_CHARACTERS])
+    return f"<{size_text(len(text.encode()))}> {masked_urls(start)[:START_CHARACTERS]}…"
+
+
+def size_text(size_bytes: int) -> str:
+    """Format a size for display, such as `10.0 MB`."""
+    return f"{size_bytes / 1e6:.1f} MB" if size_bytes >= 1e6 else f"{size_bytes / 1e3:.1f} kB"
