@@ -1,5 +1,6 @@
 """Payloads and results of the size of uploads: their limits, their excerpts, and batches that are bounded in bytes."""
 
+import hashlib
 import json
 import threading
 import tracemalloc
@@ -14,7 +15,7 @@ from recovery.operations.maintenance import purge_tasks
 from recovery.repositories.sql import excerpts
 from recovery.storage.moves import streams
 from recovery.storage.schema import tables
-from recovery.testing import run_request
+from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 
 LARGE = "x" * 300_000
@@ -138,6 +139,26 @@ def test_8_24_the_steps_of_a_workflow_show_excerpts(queue):
     task = run_request(queue, app, queue.send("albums", {}).task_id)
     (step,) = queue.explain(task.task_id).steps
     assert (task.result, step.label, step.value[:12]) == (len(LARGE), "echo()", '"<300.0 kB> ')
+
+
+def test_11_29_an_approval_shows_the_whole_payload_with_binary_data_as_its_hash(queue):
+    """A long text is never shortened, so its task fails."""
+    app = App()
+
+    @app.task(approval="boss")
+    def publish(images: list[bytes], caption: str):
+        return [len(image) for image in images]
+
+    image = b"\xff" * 300_000
+    task_id = queue.send(publish.message([image], "A cat")).task_id
+    too_long = queue.send(publish.message([], LARGE)).task_id
+    run_claimable(queue, app)
+    (question,) = queue.questions()
+    assert f'"<300,000 bytes with the SHA-256 {hashlib.sha256(image).hexdigest()}>"' in question.payload["question"]
+    assert "A cat" in question.payload["question"]
+    assert queue.task(too_long).state == "failed"
+    queue.answer(question.task_id, "yes", "boss")
+    assert run_request(queue, app, task_id).result == [300_000]
 
 
 def test_8_2_a_search_reads_large_payloads_unless_it_is_for_display(queue):

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.encoding.binary import binary_data
 from recovery.model.encoding.canonical import CALL_PREFIX
 from recovery.model.encoding.display import escape_multiline, quoted_text
 from recovery.model.messages import Approval, Task
@@ -71,7 +73,7 @@ def is_approval(question: Task) -> bool:
 
 def question_text(task: Task, remarks: Sequence[str]) -> str:
     """Build the question that the approver sees. Raises InvalidEnvelope if the payload is too long to show in full."""
-    payload = json.dumps(masked_for_approval(task.payload), indent=2, ensure_ascii=False)
+    payload = json.dumps(masked_for_approval(_with_hashes(task.payload)), indent=2, ensure_ascii=False)
     if len(payload) <= PAYLOAD_CHARACTERS_MAX:
         payload = escape_multiline(payload)  # The escapes are unambiguous, because JSON doubles literal backslashes.
     if len(payload) > PAYLOAD_CHARACTERS_MAX:
@@ -79,3 +81,12 @@ def question_text(task: Task, remarks: Sequence[str]) -> str:
     attempts = "" if task.max_attempts == 1 else f" (one yes allows up to {task.max_attempts} attempts)"
     lines = [f"May this task run in {quoted_text(task.queue)}?", *remarks, f"sender: {quoted_text(task.sender)}"]
     return "\n".join([*lines, f"max_attempts: {task.max_attempts}{attempts}", f"payload: {payload}"])
+
+
+def _with_hashes(value: Any) -> Any:
+    """Return a copy of a JSON value in which binary data, which nobody could read, is replaced by its size and hash."""
+    if (data := binary_data(value)) is not None:
+        return f"<{len(data):,} bytes with the SHA-256 {hashlib.sha256(data).hexdigest()}>"
+    if isinstance(value, dict):
+        return {name: _with_hashes(member) for name, member in value.items()}
+    return list(map(_with_hashes, value)) if isinstance(value, list) else value
