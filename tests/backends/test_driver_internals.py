@@ -22,7 +22,7 @@ from tests.migrations.samples import run_script
 from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_sqlite
 
-SECTION = (ROOT / "CONTRIBUTING.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## ")[0]
+SECTION = (ROOT / "CONTRIBUTING.md").read_text().partition("## Private SQLAlchemy")[2].partition("\n## Make")[0]
 OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated", "_undo", "_recovery_tables"}
 
 

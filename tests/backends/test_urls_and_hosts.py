@@ -77,14 +77,14 @@ def test_9_10_a_database_with_white_space_in_its_name_is_not_left_in_silence(tmp
         ["mcp"],
         ["up"],
         ["work", "--handler", "json:dumps", "--drain"],
-        ["migrate", "--app", "shop:homeless"],
-        ["work", "--app", "shop:homeless", "--drain"],
+        ["migrate", "--app", "nowhere:homeless"],
+        ["work", "--app", "nowhere:homeless", "--drain"],
     ],
     ids=" ".join,
 )
 @pytest.mark.slow
 def test_9_10_an_empty_variable_never_leads_to_the_default_file(command, tmp_path, words):
-    (command.folder / "shop.py").write_text(SHOP.format(url=command.url))
+    (command.folder / "nowhere.py").write_text(SHOP.format(url=command.url))
     ran = command.run(*words, RECOVERY_URL="\r", XDG_DATA_HOME=str(tmp_path / "data"))
     assert (ran.code, "RECOVERY_URL is empty" in ran.err, (tmp_path / "data").exists()) == (2, True, False)
 
@@ -94,7 +94,7 @@ def test_9_10_an_empty_variable_never_leads_to_the_default_file(command, tmp_pat
 @pytest.mark.parametrize("words", [["status"], ["work", "--drain"]], ids=" ".join)
 def test_9_10_an_empty_variable_is_harmless_beside_an_app_with_a_database(command, words):
     (command.folder / "shop.py").write_text(SHOP.format(url=command.url))
-    assert command.run(*words, "--app", "shop:app", RECOVERY_URL="").code == 0
+    assert command.end(command.start(*words, "--app", "shop:app", RECOVERY_URL="")).code == 0
 
 
 @pytest.mark.parametrize("call", [Queue.open, migrate, lambda url: App(url=url)], ids=["open", "migrate", "App"])

@@ -11,7 +11,7 @@ from tests.plugins.commands import Command, line, on_sqlite
 @pytest.fixture
 def anywhere(tmp_path):
     """The command of a user who has not chosen a database."""
-    made = Command(tmp_path, "")
+    made = Command(tmp_path, None)
     yield made
     made.close()
 
