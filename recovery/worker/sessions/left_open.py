@@ -40,7 +40,7 @@ class _Use:
     write_depth: float = math.inf
     """How many savepoints are around its outermost statement that has changed rows, if that is not rolled back."""
     write_checks: list[Callable[[], bool]] = field(default_factory=list)
-    """Ask each of its databases whether it has written, which it has not with AUTOCOMMIT or a temporary table."""
+    """Ask each of its databases whether it has written, which it has not with AUTOCOMMIT, for example."""
 
 
 _uses: Final[WeakKeyDictionary[SessionTransaction, _Use]] = WeakKeyDictionary()

@@ -60,10 +60,6 @@ class _Rows:
     mapper: Mapper[Any]
     keys: set[Key] = field(default_factory=set)
 
-    def is_named_in(self, statement: str) -> bool:
-        """Return whether a statement uses their table."""
-        return any(re.search(rf"(?<!\w){re.escape(table.name)}(?!\w)", statement) for table in self.mapper.tables)
-
 
 class Overwrites:
     """Checks the flushes of one run of a function. `earlier` is the run before, in the same attempt."""
@@ -74,9 +70,9 @@ class Overwrites:
         self._run_count: int = 1 if earlier is None else earlier._run_count + 1
         self._updated: dict[sa.FromClause, _Rows] = {} if earlier is None else earlier._updated
         """The rows that this run and the earlier ones have set out to update, with the tables in that order."""
-        self._has_committed_apart = False
-        # A function that commits on another connection may change the same row there, and would wait for its own lock.
-        self._is_last_run: bool = earlier is not None and earlier._has_committed_apart
+        self._other_writes: set[str] = set()
+        # A function that changes the same table on another connection might wait for its own lock.
+        self._is_last_run: bool = earlier is not None and any(map(self._names_updated_table, earlier._other_writes))
         self.must_lock = earlier is not None and not self._is_last_run
         if earlier is not None:
             warn_once(RUNS_AGAIN.format(function=sends.name, **earlier._contested))
@@ -120,9 +116,10 @@ class Overwrites:
             if _is_container(column) and name in state.dict and (names is None or name in names):
                 self._containers.setdefault(state, {})[column] = _comparable(column, state.dict[name])
 
-    def notice_other_commit(self) -> None:
-        """Record that the function has committed on another of the application's connections."""
-        self._has_committed_apart = True
+    def notice_other_write(self, statement: str) -> None:
+        """Record a statement by which the function changes rows on another connection."""
+        if self._is_quick():  # Otherwise there is no rerun.
+            self._other_writes.add(statement)
 
     def notice_insert(self, state: InstanceState[Any]) -> None:
         """Record that a row is new, so that no other transaction can change it."""
@@ -140,7 +137,7 @@ class Overwrites:
     def lock_before(self, connection: sa.Connection, statement: str) -> None:
         """In a rerun, lock the rows of the earlier runs before the first statement that uses one of their tables."""
         # Any earlier, the function might not yet have chosen its tenant's search path or role.
-        if not any(rows.is_named_in(statement) for rows in self._updated.values()):
+        if not self._names_updated_table(statement):
             return
         self.must_lock = False
         for table, rows in self._updated.items():
@@ -234,6 +231,10 @@ class Overwrites:
             elif history.deleted:
                 values[column] = _comparable(column, history.deleted[0])
         return values
+
+    def _names_updated_table(self, statement: str) -> bool:
+        tables = (table for rows in self._updated.values() for table in rows.mapper.tables)
+        return any(re.search(rf"(?<!\w){re.escape(table.name)}(?!\w)", statement) for table in tables)
 
     def _is_quick(self) -> bool:
         return time.monotonic() - self._began_at - self._waited_seconds <= RERUN_SECONDS_MAX

@@ -248,6 +248,23 @@ def test_4_49_an_object_from_another_session_is_compared_in_a_rerun_too(bank):
 
 
 @plain
+@only_postgresql
+@pytest.mark.parametrize("helper", [sa.select(Account), sa.insert(Point).values(order_id=7)], ids=["read", "audit"])
+def test_4_49_a_helpers_transaction_does_not_keep_a_rerun_from_locking(bank, helper):
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, points=5)
+        with bank.engine.begin() as connection:
+            connection.execute(helper)
+            free = connection.scalars(sa.select(Account.id).with_for_update(skip_locked=True)).all()
+        account.points += 10
+        return sorted(free)
+
+    assert bank.run(reward.message()).result == [2, 3, 4, 5]
+
+
+@plain
 def test_4_49_a_function_that_changes_the_row_in_another_session_does_not_wait_for_itself(bank):
     @bank.task()
     def export(session):
