@@ -28,6 +28,7 @@ pytest_plugins = [
     "tests.plugins.repeats",
     "tests.plugins.repositories",
     "tests.plugins.seeds",
+    "tests.plugins.sentry",
     "tests.plugins.time_limits",
     "tests.plugins.triggers",
     "tests.plugins.ways",

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final
 
-from recovery.handlers import logged_claim, possible_attempts
+from recovery.handlers import current, logged_claim, without_secrets
 from recovery.model.messages import Claim
-from recovery.model.secrets import masked_error
+from recovery.model.secrets import with_texts
 from recovery.storage.log import logger
 
 TASK_FIELDS: Final = ("task_id", "function", "queue", "attempt")
@@ -63,28 +63,21 @@ class JsonFormatter(logging.Formatter):
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
         text = json.dumps(line, default=str, skipkeys=True)
-        # A library may log a secret, as httpx does with each request's URL. Our own records have none.
-        if record.name.partition(".")[0] != logger.name and (secrets := _running_secrets()):
-            return json.dumps(_without(secrets, json.loads(text)))
-        return text
+        if record.name.partition(".")[0] == logger.name:
+            return text
+        # A library may log a secret, as httpx does with each request's URL.
+        return json.dumps({name: with_texts(value, without_secrets) for name, value in json.loads(text).items()})
 
 
-def _without(secrets: set[str], value: Any) -> Any:
-    """Return a copy of a JSON value in whose strings the secrets are masked."""
-    if isinstance(value, dict):
-        return {_without(secrets, name): _without(secrets, item) for name, item in value.items()}
-    if isinstance(value, list):
-        return [_without(secrets, item) for item in value]
-    if not isinstance(value, str):
-        return value
-    quoted = [secret for secret in secrets if secret in value or repr(secret)[1:-1] in value]
-    return masked_error(value, quoted) if quoted else value
+def _mask_record(record: logging.LogRecord) -> bool:
+    """Mask what we log for a handler, such as a warning that names a step. Each log handler then gets that text."""
+    if current.get() is not None and (text := without_secrets(record.getMessage())) != record.getMessage():
+        record.msg = text
+        record.args = ()
+    return True
 
 
-def _running_secrets() -> set[str]:
-    # The tasks of a batch's call share one set.
-    distinct = {id(attempt.declared_secrets): attempt.declared_secrets for attempt in possible_attempts()}
-    return set[str]().union(*distinct.values())
+logger.addFilter(_mask_record)
 
 
 def log_as_json() -> None:

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any, Final
 
 import sentry_sdk
 
-from recovery.handlers import Retry, logged_claim
+from recovery.handlers import Retry, has_own_text, logged_claim, without_secrets
 from recovery.integrations.logs import task_fields
 from recovery.model.messages import Claim
+from recovery.model.secrets import masked_urls, with_texts, without_url_paths
+
+APPLICATION_PARTS: Final = frozenset({"contexts", "extra", "request", "tags", "user"})
+URL_PARTS: Final = frozenset({"http.query", "http.fragment", "url.path", "url.query", "url.fragment"})
+"""Where the breadcrumb of a request has parts of its URL."""
 
 
 @contextmanager
@@ -31,7 +37,32 @@ def capture_failure(error: BaseException, claim: Claim) -> None:
     A `Retry` exception is expected, so it is reported only on the task's final attempt.
     """
     if claim.is_final or not isinstance(error, Retry):
-        sentry_sdk.capture_exception(error, tags=_tags(claim) | {"recovery.is_final": str(claim.is_final).lower()})
+        tags = _tags(claim) | {"recovery.is_final": str(claim.is_final).lower()}
+        with sentry_sdk.new_scope() as scope:
+            scope.add_event_processor(lambda event, _: _masked_event(event, error))
+            sentry_sdk.capture_exception(error, tags=tags)
+
+
+def _masked_event(event: Any, error: BaseException) -> Any:
+    """Remove the variables of an event's frames, and mask its texts. Sentry shortens them only afterwards."""
+
+    def as_stored(text: str) -> str:
+        return masked_urls(without_secrets(text))
+
+    def without_paths(text: str) -> str:
+        return as_stored(text) if text == own_text else without_url_paths(without_secrets(text))
+
+    own_text = str(error) if has_own_text(error) else None
+    for exception in event["exception"]["values"]:
+        for frame in (exception.get("stacktrace") or {}).get("frames", ()):
+            frame.pop("vars", None)
+    event |= {part: with_texts(event[part], as_stored) for part in event.keys() & APPLICATION_PARTS}
+    event["exception"]["values"] = with_texts(event["exception"]["values"], without_paths)
+    breadcrumbs = with_texts(list(event.get("breadcrumbs", {}).get("values", ())), without_paths)
+    for breadcrumb in breadcrumbs:
+        if isinstance(data := breadcrumb.get("data"), dict):
+            breadcrumb["data"] = {name: value for name, value in data.items() if name not in URL_PARTS}
+    return event | {"breadcrumbs": {"values": breadcrumbs}}
 
 
 def _tags(claim: Claim | None) -> dict[str, str]:

@@ -1,13 +1,17 @@
 """Declared secrets in errors, and the secrets of links in arguments (clause 8.21)."""
 
+import html
 import json
+import logging
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote, quote_plus
 
 import pytest
+import sentry_sdk
 from pydantic import SecretStr
 
 import recovery
-from recovery import App, InvalidEnvelope, Queue
+from recovery import App, InvalidEnvelope, Queue, handlers
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread, Visitor
 
@@ -37,7 +41,7 @@ def test_8_21_a_declared_secret_is_masked_in_its_attempt_alone(open_queue, way, 
         if declares:
             recovery.mask(secret)
             recovery.mask("for")
-        raise ConnectionError(f"429 for {URL}, or with url: {PATH}")
+        raise recovery.Permanent(f"429 for {URL}, or with url: {PATH}")
 
     shop = open_queue(principal="shop")
     acks = [shop.send(notify.message(declares)) for declares in (True, False)]
@@ -83,8 +87,52 @@ def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
         queue.send("default", {"recovery:function": "notify", "token_type": "Bearer"})
     ran = command.run("work", "--app", "shop:app", "--drain", "--log-format", "json")
     assert ('"POST ***"' in ran.err, "ConnectionError: ***" in ran.err, PATH in ran.err) == (True, True, False)
-    assert "Using Bearer" in ran.err
+    assert "Using ***" in ran.err
     assert "Signing with '***'" in ran.err
+
+
+@pytest.mark.parametrize("form", [str, repr, json.dumps, quote, quote_plus, html.escape, str.encode])
+def test_8_21_each_form_is_masked_everywhere_before_it_is_shortened(open_queue, way, caplog, form):
+    secret = "Zq9xW7 +/=é'\n<" + "Zq9xW7" * 4000
+
+    @way.task(max_attempts=1)
+    def notify(password: str):
+        text = f"{form(password)} at {URL}"
+        handlers.progress(text)
+        handlers.log(text)
+        logging.getLogger("recovery").warning("Using %s", text)
+        raise ValueError(text) from OSError(text)
+
+    shop = open_queue(principal="shop")
+    task_id = shop.send(notify.message(secret)).task_id
+    run_claimable(shop, way.app)
+    story = shop.explain(task_id)
+    log = shop.logs(task_id)
+    texts = [log.progress, log.output, caplog.text, story.task.reason, story.wrapped_errors[0].text]
+    assert [("***" in text, text.count("Zq9xW7")) for text in texts] == [(True, 1)] * 3 + [(True, 0)] * 2
+
+
+@pytest.mark.parametrize("batch", [None, 10])
+def test_8_21_a_sentry_event_has_no_secret_and_no_variables(open_queue, way, sentry_events, batch):
+    way.app.report_to_sentry()
+    secret = "hunter2".upper()
+
+    @way.task(batch=batch)
+    def notify(numbers: list[int]):
+        recovery.mask(secret)
+        sentry_sdk.set_extra("error", OSError(secret))
+        sentry_sdk.add_breadcrumb(message=f"POST {URL} {secret}", data={"url": URL, "http.query": "code=Zq9xW7"})
+        error = ValueError(f"{secret} for {URL}")
+        if batch:
+            return [error] * len(numbers)
+        raise error
+
+    shop = open_queue(principal="shop")
+    shop.send_all([notify.message([number]) for number in range(5)])
+    run_claimable(shop, way.app)
+    assert {event["exception"]["values"][0]["value"] for event in sentry_events} == {"*** for https://hooks.test"}
+    assert sentry_events[0]["breadcrumbs"]["values"][0]["data"] == {"url": "https://hooks.test"}
+    assert [word for word in (secret, PATH, "'vars'") if word in str(sentry_events)] == []
 
 
 def test_8_21_outside_a_task_it_only_checks_the_type():

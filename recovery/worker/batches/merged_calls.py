@@ -50,7 +50,7 @@ class MergedCall(Attempt):
         self.reports = first.reports
         self.sends = RepeatedSends(first.sends) if first.callee.new_session is None else None
         for member in members:
-            member.share_secrets(self)
+            member.share_secrets(self.secrets)
         self.doubted: set[Attempt] = set()
         """The attempts that could not be finished, and whose claims have probably been lost."""
         self.results: list[Ending] = []

@@ -17,6 +17,7 @@ from recovery.model.carrying import set_values
 from recovery.model.chunks import current_payload
 from recovery.model.exchange import Action, OverBudgetTask, Update
 from recovery.model.messages import Claim
+from recovery.model.secrets import Secrets
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -42,6 +43,8 @@ class Failure:
     context: Context | None = None
     """The handler's context variables, or None if the handler did not run in this process."""
     is_stored: bool = True
+    secrets: Secrets | None = None
+    """Those of the failed attempt, if its hooks run after it has ended."""
 
     def take_error(self) -> BaseException:
         """Return the error and drop it, so that the handler's variables are freed before its attempt ends."""
@@ -53,6 +56,7 @@ class Failure:
         """Return a dummy `Attempt` for running the `on_failure` hooks, so that the worker enforces their timeout."""
         attempt = Attempt(self.claim, state.callee_of(self.claim), state.now(), state.is_stopping)
         attempt.notice_claim(is_valid=False)
+        attempt.share_secrets(self.secrets or attempt.secrets)
         attempt.interrupts.begin_hooks(state.now())
         return attempt
 
@@ -132,7 +136,9 @@ class Failures:
         # This includes a failure that was reported as retryable but turned out to be final.
         if (is_final and not was_final) or (outcome.kind is Kind.FAILED and was_final is None):
             error = handlers.Failed(outcome.error or outcome.state) if error is None else error
-            self.late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
+            self.late.append(
+                Failure(error, replace(attempt.claim, is_final=is_final), context, secrets=attempt.secrets)
+            )
 
     def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
         """Schedule the `on_failure` hooks for tasks that failed because their request reached its spending limit."""

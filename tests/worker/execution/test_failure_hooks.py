@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 
 import pytest
 import sentry_sdk
-from sentry_sdk.transport import Transport
 
 from recovery import App, Backoff, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
 from recovery.handlers import raise_if_interrupted, should_stop
@@ -177,21 +176,6 @@ def test_4_28_a_failed_attempt_frees_its_variables(shop, way, kind, has_hook, no
     shop.send(convert.message())
     run_claimable(shop, way.app)
     assert pictures[0]() is None
-
-
-@pytest.fixture
-def sentry_events():
-    events = []
-
-    class InMemory(Transport):
-        def capture_envelope(self, envelope):
-            events.append(envelope.get_event())
-
-    scope = sentry_sdk.get_global_scope()
-    scope.set_client(sentry_sdk.Client("http://key@127.0.0.1/1", transport=InMemory, default_integrations=False))
-    yield events
-    scope.client.close()
-    scope.set_client(None)
 
 
 @only_sqlite
