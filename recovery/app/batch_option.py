@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, get_args, get_origin
 
 from recovery.app.task_functions import TaskFunction
 from recovery.errors import Misconfigured
-from recovery.model.encoding.annotations import evaluated
+from recovery.model.encoding.annotations import encryption_marks, evaluated
 from recovery.model.validation import checked_int
 
 BATCH_ITEMS_MAX: Final = 1_000
@@ -43,6 +43,11 @@ def list_parameter(function: TaskFunction[..., ..., Any]) -> str:
     with suppress(Misconfigured):  # The type of the items may be defined later. The worker checks again.
         kind = evaluated(first.annotation, function.function)
     if get_origin(kind) is Annotated:
+        if encryption_marks(get_args(kind)[1:]):
+            raise Misconfigured(
+                f"{function.name} has batch=, so a worker must be able to join its lists. Encrypt the items instead of "
+                "the whole list: list[Annotated[Item, Encrypted(keys)]]"
+            )
         kind = get_args(kind)[0]
     if kind is not Any and (get_origin(kind) or kind) is not list:
         raise Misconfigured(NEEDS_LIST.format(name=function.name))

@@ -10,6 +10,7 @@ from recovery.errors import InvalidEnvelope
 from recovery.model.carrying import CARRIED
 from recovery.model.durations import ago
 from recovery.model.encoding.details import encoded_details
+from recovery.model.encoding.encrypted import HASHES_MAX, checked_hashes
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
@@ -43,6 +44,8 @@ class Option:
     """True if the option controls when the task runs. Such an option is not stored directly, and retries drop it."""
     is_content: bool = True
     """True if the option is part of the fingerprint, so that resending the id with another value is refused."""
+    is_stored: bool = True
+    """False if the option only serves to receive the message."""
     is_shown: bool = True
     """True if `recovery show` and the web page display the option when it differs from its default."""
 
@@ -119,6 +122,14 @@ class Options:
         is_content=False,
         is_shown=False,
     )
+    payload_hashes: tuple[str, ...] | None = option(
+        None,
+        Rule(checked_hashes, {"type": "array", "items": {"type": "string"}, "maxItems": HASHES_MAX}),
+        "Identifies an encrypted payload under each key. The Python client fills this in; leave it out otherwise.",
+        is_content=False,
+        is_stored=False,
+        is_shown=False,
+    )
 
     def changed_options(self) -> dict[str, Any]:
         """Return the options that differ from their defaults."""
@@ -126,7 +137,7 @@ class Options:
 
 
 OPTIONS: Final[dict[str, Option]] = {declared.name: declared.metadata["option"] for declared in fields(Options)}
-STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if not spec.is_timing)
+STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if spec.is_stored and not spec.is_timing)
 
 
 def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -115,7 +116,7 @@ def checked_schedule(
                 f"{option} cannot be set on a schedule, because all its tasks would share the value. Leave it out.",
                 field=option,
             )
-    checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None)
+    checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None, payload_hashes=None)
     if checked.inherits_tenant:
         checked.tenant = None
     times.next_after(time.time())
@@ -128,7 +129,7 @@ def checked_schedule(
         "missed": missed,
         "overlap": overlap,
         "options": canonical_json(options),
-        "payload": checked.canonical_payload(),
+        "payload": canonical_json(json.loads(checked.payload)),
         "details": details and f"[{checked.payload},{details}]",
         **{field: getattr(checked, field) for field in ("sender", "queue", "reply_to", *OPTION_COLUMNS)},
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -13,6 +13,7 @@ import sqlalchemy as sa
 
 from recovery import system
 from recovery.model import states
+from recovery.model.encoding.encrypted import CIPHERTEXT, SECRET_KEY, EncryptionMark
 from recovery.model.overview import EVENT_LATE, QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.repositories.sql.common import joined_by_number
@@ -80,6 +81,36 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
         # These are not faults, and must not affect the exit code that monitoring reads.
         if concern.kind not in (QUESTIONS, UNSETTLED, EVENT_LATE):
             yield Finding("warning", concern.sentence, concern.command)
+
+
+def count_needing_other_keys(
+    connection: sa.Connection, tables: Tables, queues: Collection[str], encryptions: Collection[EncryptionMark]
+) -> int:
+    """Count the open tasks of these queues that have an encrypted value which no first key decrypts.
+
+    A workflow also needs the keys of its steps, in order to recognize them and to read their results.
+    """
+    tasks = tables.tasks
+    steps = tables.steps
+    call = tables.inbox.alias("call")
+    with_steps = joined_by_number(tasks, steps)
+    with_calls = with_steps.join(call, call.c.task_id == steps.c.called)
+    places = [
+        (tables.inbox.c.payload, joined_by_number(tasks, tables.inbox)),
+        (tables.checkpoints.c.data, joined_by_number(tasks, tables.checkpoints)),
+        (steps.c.value, with_steps),
+        (call.c.payload, with_calls),
+        (tables.outbox.c.result, with_calls.join(tables.outbox, tables.outbox.c.number == call.c.number)),
+    ]
+    numbers = set()
+    for column, source in places:
+        query = sa.select(tasks.c.number, column).select_from(source).where(column.contains(SECRET_KEY))
+        query = query.where(in_state(tasks, *states.TASK_OPEN), tasks.c.queue.in_(queues))
+        for number, text in connection.execute(query):
+            for ciphertext in CIPHERTEXT.findall(text):
+                if not any(encryption.is_under_first_key(ciphertext) for encryption in encryptions):
+                    numbers.add(number)
+    return len(numbers)
 
 
 def missing_indexes(connection: sa.Connection, tables: Tables) -> Iterator[sa.Index]:

@@ -3,12 +3,16 @@
 import base64
 import copy
 from dataclasses import dataclass
-from typing import Annotated
+from datetime import datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-from pydantic import BaseModel, Field, SecretStr, field_serializer
+from pydantic import AfterValidator, BaseModel, Field, SecretStr, field_serializer
 
 from recovery import App, InvalidEnvelope, Misconfigured, NextChunk, Postponed
 from recovery.integrations.encryption import Encrypted
@@ -48,6 +52,24 @@ class Login:
     word: Secret
 
 
+class Record(BaseModel):
+    diagnosis: str
+    notes: dict[str, datetime] = {}
+    age: int = 0
+
+
+class Visit(BaseModel):
+    room: int
+    record: Annotated[Record, Encrypted([OLD_KEY])] | None = None
+
+
+def encrypted(kind):
+    return Annotated[kind, Encrypted([OLD_KEY])]
+
+
+RECORD = Record(diagnosis=TEXT, notes={TEXT: datetime(2026, 7, 1, tzinfo=ZoneInfo("Europe/Oslo"))})
+
+
 @pytest.fixture
 def shop(open_queue):
     return open_queue(principal="shop")
@@ -75,6 +97,19 @@ def receiver(annotation, received=None, app=None, **options):
         (dict[str, Secret], {"a": SECRET}),
         (Mail, Mail(subject="Reset", link=TEXT)),
         (list[Login], [Login(SECRET)]),
+        (encrypted(str), TEXT),
+        (encrypted(bytes), TEXT.encode() + b"\xff"),
+        (encrypted(dict), {"b": TEXT, "a": [1, None]}),
+        (encrypted(set[str]), {TEXT, "a", "b"}),
+        (encrypted(Record), RECORD),
+        (encrypted(Record) | int, 8),
+        (encrypted(Record) | encrypted(Mail), Mail(subject="Reset", link=TEXT)),
+        (encrypted(list[Secret]), [SECRET]),
+        (encrypted(Path), Path(TEXT)),
+        (encrypted(tuple[Decimal, datetime]), (Decimal("1.50"), RECORD.notes[TEXT])),
+        (encrypted(Login), Login(SECRET)),
+        (list[encrypted(Record)], [RECORD, RECORD]),
+        (Visit, Visit(room=7, record=RECORD)),
     ],
 )
 def test_4_48_it_arrives_and_is_not_in_the_payload(shop, caplog, mode, annotation, value):
@@ -82,7 +117,7 @@ def test_4_48_it_arrives_and_is_not_in_the_payload(shop, caplog, mode, annotatio
     received = []
     function = receiver(annotation, received, app, check_arguments=mode)
     task_id = shop.send(function.message(value), message_id="m-1").task_id
-    assert TEXT not in str(shop.task(task_id).payload)
+    assert TEXT not in f"{shop.task(task_id).payload} {function.message(value).details}"
     assert shop.send(function.message(value), message_id="m-1").duplicate
     run_claimable(shop, app)
     assert (received, caplog.text) == ([value], "")
@@ -103,6 +138,11 @@ def test_4_48_the_stored_form():
         (list[Secret], [SECRET, TEXT]),
         (list[Secret], TEXT),
         (Login, Login(TEXT)),
+        (encrypted(int), f"{TEXT}!"),
+        (encrypted(str), TEXT.encode() + b"\xff"),
+        (encrypted(Record), {"diagnosis": TEXT}),
+        (encrypted(dict[str, int]), {TEXT: TEXT}),
+        (Visit, Visit.model_construct(room=7, record=TEXT)),
         (Revealing, Revealing(link=TEXT)),
         (list[Revealing] | None, [Revealing(link=TEXT)]),
         (Secret, SecretStr(None)),
@@ -119,14 +159,14 @@ def test_4_48_plain_text_is_never_sent(mode, annotation, value):
 
 
 def test_4_48_a_refusal_has_the_remedy():
-    with pytest.raises(InvalidEnvelope, match=r"Send SecretStr\(text\)"):
+    with pytest.raises(InvalidEnvelope, match=r"such as SecretStr\(text\)"):
         receiver(Secret).message(TEXT)
     with pytest.raises(InvalidEnvelope, match=r"Annotated\[SecretStr, Encrypted"):
         receiver(SecretStr).message(SECRET)
 
 
 @both_modes
-@pytest.mark.parametrize("annotation", [Annotated[str, Encrypted([OLD_KEY])], tuple[Secret, Worker]])
+@pytest.mark.parametrize("annotation", [encrypted(Worker), tuple[Secret, Worker]])
 def test_4_48_an_annotation_that_cannot_work_is_not_ignored(mode, annotation):
     with pytest.raises(Misconfigured, match="The parameter value of receive"):
         receiver(annotation, check_arguments=mode).message(TEXT)
@@ -182,6 +222,64 @@ def test_4_48_a_missing_key_fails_the_task_until_it_is_added(shop, mode):
     shop.retry(task_id)
     work(NEW_KEY, OLD_KEY)
     assert received == [SecretStr("plain"), SECRET]
+
+
+def test_4_48_a_key_may_have_a_line_break():
+    function = receiver(Annotated[SecretStr, Encrypted([f"{OLD_KEY[:20]}\n{OLD_KEY[20:]}\n"])])
+    assert function.message(SECRET) == receiver(Secret).message(SECRET)
+
+
+def test_4_48_order_and_details_arrive_and_are_no_part_of_the_identity(shop):
+    app = App()
+    received = []
+    function = receiver(encrypted(dict[str, Record]), received, app)
+    shop.send(function.message({"b": RECORD, "a": RECORD}), message_id="m-1")
+    assert shop.send(function.message({"a": RECORD, "b": Record(**dict(RECORD))}), message_id="m-1").duplicate
+    run_claimable(shop, app)
+    assert list(received[0]) == ["b", "a"]
+    assert received[0]["a"].model_fields_set == {"diagnosis", "notes"}
+    assert received[0]["a"].notes[TEXT].tzinfo == ZoneInfo("Europe/Oslo")
+
+
+class Lenient(BaseModel):
+    age: int = 0
+
+
+@both_modes
+@pytest.mark.parametrize("annotation", [Record, Lenient, dict, Any, str, encrypted(Lenient)], ids=str)
+def test_4_48_a_worker_without_the_annotation_leaves_the_task_waiting(shop, mode, annotation):
+    app = App()
+    received = []
+    receiver(annotation, received, app, check_arguments=mode)
+    task_id = shop.send(receiver(encrypted(Record)).message(RECORD)).task_id
+    run_claimable(shop, app)
+    assert (shop.task(task_id).state, shop.task(task_id).attempts, received) == ("pending", 0, [])
+
+
+def refuse(value):
+    raise ValueError(f"not {value}")
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        encrypted(dict[str, int]),
+        encrypted(Annotated[dict, AfterValidator(refuse)]),
+        Annotated[encrypted(dict), AfterValidator(refuse)],
+    ],
+    ids=["type", "inner validator", "outer validator"],
+)
+def test_4_48_a_validation_error_does_not_quote_it(shop, annotation):
+    app = App()
+    receiver(annotation, [], app)
+    task_id = shop.send(receiver(encrypted(dict)).message({"HIV": "HIV"})).task_id
+    run_claimable(shop, app)
+    assert (shop.task(task_id).state, "HIV" in shop.task(task_id).reason) == ("failed", False)
+
+
+def test_4_48_a_batchs_whole_list_cannot_be_encrypted():
+    with pytest.raises(Misconfigured, match="Encrypt the items"):
+        receiver(encrypted(list[str]), batch=10)
 
 
 def secret_app(way, seen):

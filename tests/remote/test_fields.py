@@ -48,7 +48,7 @@ def test_6_10_the_remote_queue_takes_and_uses_every_argument():
 def test_every_way_in_has_the_same_options_and_filters():
     """A field that is not declared as an option or a criterion would be dropped on the way to the service."""
     options = {*OPTIONS, "payload", "reply_to"}
-    assert names(Queue.send) == options - {"carried", "details"} | {"to", "message_id", "parent"}
+    assert names(Queue.send) == options - {"carried", "details", "payload_hashes"} | {"to", "message_id", "parent"}
     assert {field.name for field in fields(Message)} == options | {"to", "message_id"}
     assert {field.name for field in fields(Envelope)} == options | {"queue", "message_id", "sender", "hops", "kind"}
     assert names(Queue.tasks) == {*CRITERIA, "newest", "limit", "after"}
@@ -60,6 +60,8 @@ def test_6_10_every_option_arrives(remote, open_queue):
     queue = open_queue(principal="shop", allowed_sources={"shop"})
     for name, spec in OPTIONS.items():
         if name == "details":  # A `Task` does not show them. test_equal_arguments.py follows them.
+            continue
+        if name == "payload_hashes":  # They are not stored. test_new_keys.py follows them.
             continue
         option = {name: SAMPLES.get(name, "sample" if spec.rule.schema.get("type") == "string" else 7)}
         option |= {"key": "its own"} if name == "if_open" else {}

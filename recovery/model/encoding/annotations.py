@@ -22,12 +22,18 @@ from recovery.model.encoding.aliases import has_aliases, with_input_names
 from recovery.model.encoding.binary import BYTES_KEY, with_bytes
 from recovery.model.encoding.canonical import canonical_json, stored_json
 from recovery.model.encoding.comparison import Loss, changes, field_names, first_difference, is_mapped
+from recovery.model.encoding.encrypted import CIPHERTEXT, SECRET_KEY, EncryptionMark
+from recovery.model.encoding.members import encrypted_parts
 
 PASS_THE_ID: Final = "Pass the id of the row instead, and load it in the function."
 PROBLEMS_MAX: Final = 10
 refuses_plain_text: Final = ContextVar("recovery.refuses_plain_text", default=False)
-"""While this is true, `Encrypted` refuses a text that is not encrypted, with the rule `PLAIN_TEXT`."""
+"""While this is true, `Encrypted` refuses a value that is not encrypted, with the rule `PLAIN_TEXT`."""
 PLAIN_TEXT: Final = "plain_text"
+met_ciphertexts: Final[ContextVar[set[str] | None]] = ContextVar("recovery.met_ciphertexts", default=None)
+"""While a `Reader` reads, `Encrypted` adds each ciphertext that stands in its place."""
+UNKNOWN_ENCRYPTED: Final = "unknown_encrypted"
+"""The rule for an encrypted value whose place lacks `Encrypted`, or whose type has parts that this worker lacks."""
 _UNPACK_REMEDY: Final = (
     ". Unpack needs a TypedDict whose keys are valid parameter names, and whose types are imported at module level."
 )
@@ -60,10 +66,6 @@ class MismatchError(Exception):
         self.rule = rule
 
 
-class EncryptionMark:
-    """The base class of `Encrypted`, by which its annotations are recognized without importing a library."""
-
-
 class Reader:
     """Validates JSON values and converts them to one annotated type.
 
@@ -76,10 +78,30 @@ class Reader:
         self.converts = self._adapter is not None
         """False for a plain JSON type, whose values `read` returns unchanged."""
         self._has_aliases = has_aliases(annotation)
-        self.is_encrypted = self._adapter is not None and has_encryption_mark(self._adapter.core_schema)
+        self.encryption_marks = [] if self._adapter is None else encryption_marks(self._adapter.core_schema)
+        self.is_encrypted = bool(self.encryption_marks)
 
     def read(self, value: Any, *, sorts_keys: bool = False) -> Any:
         """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
+        if type(value) not in (dict, list) or not (ciphertexts := CIPHERTEXT.findall(stored_json(value))):
+            return self._converted(value, sorts_keys)
+        met: set[str] = set()
+        token = met_ciphertexts.set(met)
+        try:
+            converted = self._converted(value, sorts_keys)
+            # A type may ignore a whole field, but never get the stored form in place of a value.
+            if all(data[SECRET_KEY] in met for data, _ in encrypted_parts(value, converted)):
+                return converted
+        except MismatchError:
+            if met.issuperset(ciphertexts):
+                raise
+        finally:
+            met_ciphertexts.reset(token)
+        mismatch = MismatchError("", "is encrypted, but its type lacks Encrypted", rule=UNKNOWN_ENCRYPTED)
+        mismatch.is_unknown_part = True
+        raise mismatch
+
+    def _converted(self, value: Any, sorts_keys: bool) -> Any:
         if self._adapter is None:
             if (location := _mismatch_location(value, self.annotation)) is not None:
                 raise MismatchError("", f"must be {type_name(self.annotation)}", location)
@@ -97,6 +119,9 @@ class Reader:
             return self._adapter.validate_python(with_bytes(value), strict=False)
         except pydantic.ValidationError as error:
             problems = error.errors()[:PROBLEMS_MAX]
+        for problem in problems:
+            if self.is_encrypted and "ctx" in problem:  # Its message has variable parts, which may quote the value.
+                problem["msg"] = problem["type"]
         # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.
         names = dict.fromkeys(str(problem["loc"][0]) for problem in problems if problem["loc"])
         details = (f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}".removeprefix(": ") for problem in problems)
@@ -130,9 +155,9 @@ class Reader:
         return any(isinstance(part, dict) and "serialization" in part for part in parts)
 
 
-def has_encryption_mark(described: object) -> bool:
-    """Return whether an annotation or a pydantic schema has `Encrypted`. Only a schema shows the fields of a class."""
-    return any(isinstance(part, EncryptionMark) for part in _schema_parts(described))
+def encryption_marks(described: object) -> list[EncryptionMark]:
+    """Return each `Encrypted` in an annotation or a pydantic schema. Only a schema shows the fields of a class."""
+    return [part for part in _schema_parts(described) if isinstance(part, EncryptionMark)]
 
 
 def _schema_parts(described: object) -> Iterator[object]:
@@ -151,7 +176,8 @@ def _schema_parts(described: object) -> Iterator[object]:
 
 def _is_unknown_part(rule: str, value: Any) -> bool:
     """Return whether pydantic rejected an unknown field or enum member, which suggests a sender with newer code."""
-    return rule in ("extra_forbidden", "unexpected_keyword_argument") or (rule == "enum" and value is not None)
+    is_unknown_member = rule == "enum" and value is not None
+    return is_unknown_member or rule in ("extra_forbidden", "unexpected_keyword_argument", UNKNOWN_ENCRYPTED)
 
 
 def serialize_by_class(value: Any) -> Any:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -18,6 +19,7 @@ CALL_PREFIX: Final = "recovery:call:"
 RETRY_PREFIX: Final = "recovery:retry:"
 OWN_ID_AT: Final = len(RETRY_PREFIX) + 65
 """The offset of the original message id within a retry's message id, `recovery:retry:TASK_ID:ORIGINAL_ID`."""
+_CIPHERTEXT_AFTER_DIGEST: Final = re.compile(r'("recovery:digest":"[^"]*"),"recovery:secret":"[^"]*"')
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
 _ORDERED_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
@@ -38,8 +40,13 @@ def stored_json(value: object) -> str:
 
 
 def canonical_form(text: str) -> str:
-    """Convert a stored JSON text to canonical JSON."""
-    return canonical_json(json.loads(text))
+    """Convert a stored JSON text to the canonical JSON by which it is recognized."""
+    return without_ciphertexts(canonical_json(json.loads(text)))
+
+
+def without_ciphertexts(canonical: str) -> str:
+    """Reduce each encrypted value that has a digest to that digest, which is the same for equal values."""
+    return _CIPHERTEXT_AFTER_DIGEST.sub(r"\1", canonical)
 
 
 def is_same_json(first: str | None, second: str | None) -> bool:

@@ -23,7 +23,7 @@ from zoneinfo import ZoneInfo
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.aliases import attribute_names, output_names
 from recovery.model.encoding.canonical import stored_json
-from recovery.model.encoding.members import SCALARS, members_of, with_members
+from recovery.model.encoding.members import SCALARS, encrypted_parts, members_of, with_members
 from recovery.model.encoding.unknown_fields import UnknownArgumentError, dropped_fields, is_field_name, restore_order
 from recovery.model.encoding.values import as_json
 from recovery.model.validation import JSON_DEPTH_MAX, is_storable
@@ -33,26 +33,28 @@ Details = dict[str, Any]
 
 def details_of(value: Any, plain: Any) -> Details:
     """Return the details of a value that is sent as the JSON data `plain`."""
-    details = _details(value, JSON_DEPTH_MAX)
+    # An encrypted value has its details in its ciphertext, because they could show its keys.
+    details = _details(value, JSON_DEPTH_MAX, {id(part) for _, part in encrypted_parts(plain, value)})
     # A serializer can add keys that are not fields, and a worker could not tell those from new fields.
     if type(plain) not in SCALARS and not any(dropped_fields(plain, value)):
         details["typed"] = True
     return details
 
 
-def _details(value: Any, levels: int) -> Details:
-    if type(value) in SCALARS or levels < 0:
+def _details(value: Any, levels: int, encrypted_ids: set[int]) -> Details:
+    if type(value) in SCALARS or levels < 0 or id(value) in encrypted_ids:
         return {}
     if isinstance(value, datetime):
         return {"zone": value.tzinfo.key} if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key else {}
     members = members_of(value)
     if isinstance(members, list):
-        details = _of_items([_details(item, levels - 1) for item in members])
+        details = _of_items([_details(item, levels - 1, encrypted_ids) for item in members])
         if isinstance(value, set | frozenset) and len(details.get("items", ())) > 1:
-            return _details(_in_fixed_order(value), levels)
+            return _details(_in_fixed_order(value), levels, encrypted_ids)
         return details
     details = {}
-    if nested := {str.__str__(key): each for key, part in members.items() if (each := _details(part, levels - 1))}:
+    of_members = {key: _details(part, levels - 1, encrypted_ids) for key, part in members.items()}
+    if nested := {str.__str__(key): each for key, each in of_members.items() if each}:
         details["fields"] = nested
     if unset := _unset_keys(value):
         details["unset"] = unset

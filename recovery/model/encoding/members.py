@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from recovery.model.encoding.aliases import attribute_names, output_names
 from recovery.model.encoding.comparison import ANY_KEY, field_names
+from recovery.model.encoding.encrypted import is_encrypted
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
@@ -81,8 +82,20 @@ def descendants(value: Any) -> Iterator[tuple[str, Any]]:
             parts += [(path + step, child) for step, child in children(part)]
 
 
-def json_objects(plain: Any, value: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any], Any]]:
+def json_objects(plain: Any, value: Any) -> Iterator[tuple[str, dict[str, Any], Any]]:
     """Yield each object in the JSON data `plain`, between its path and its dict, model or dataclass in `value`."""
+    return (found for found in _objects(plain, value, "") if not is_encrypted(found[1]))
+
+
+def encrypted_parts(plain: Any, value: Any) -> list[tuple[dict[str, Any], Any]]:
+    """Return each encrypted value in the JSON data `plain`, with the part of `value` that stands in its place."""
+    return [(data, part) for _, data, part in _objects(plain, value, "") if is_encrypted(data)]
+
+
+def _objects(plain: Any, value: Any, path: str) -> Iterator[tuple[str, dict[str, Any], Any]]:
+    if is_encrypted(plain):
+        yield path, plain, value
+        return
     if getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
     if type(plain) is list and isinstance(value, Sequence | MappingView):
@@ -102,4 +115,4 @@ def json_objects(plain: Any, value: Any, path: str = "") -> Iterator[tuple[str, 
         return
     for step, item, member in pairs:
         if type(item) not in SCALARS:
-            yield from json_objects(item, member, path + step)
+            yield from _objects(item, member, path + step)

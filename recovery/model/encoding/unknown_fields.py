@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from recovery.model.encoding.aliases import attribute_names
+from recovery.model.encoding.annotations import UNKNOWN_ENCRYPTED, MismatchError
 from recovery.model.encoding.members import json_objects
 from recovery.model.validation import is_text_key
 
@@ -20,6 +21,16 @@ class UnknownArgumentError(Exception):
         super().__init__(part)
         self.part = part
         self.remedy = remedy
+
+
+def unknown_part_error(mismatch: MismatchError, subject: str) -> UnknownArgumentError:
+    """Describe a mismatch with `is_unknown_part`, which was found in `subject`."""
+    if mismatch.rule == UNKNOWN_ENCRYPTED:
+        remedy = "Give it the sender's annotation, with Encrypted."
+        return UnknownArgumentError(f"type for an encrypted value in {subject}", remedy)
+    key = None if mismatch.rule == "enum" else mismatch.location[-1]
+    part = "enum member for a value" if key is None else f"field {key!r}" if is_field_name(key) else "such field"
+    return UnknownArgumentError(f"{part} in {subject}", "If it was removed, add it again.")
 
 
 def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:

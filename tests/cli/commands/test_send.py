@@ -128,7 +128,11 @@ FLAGS = {
 @pytest.mark.parametrize("left_out", [("delay", "expires_in"), ("run_at", "deadline")])
 def test_each_option_of_a_message_has_a_flag(command, database_url, left_out):
     """The same message from Python is a duplicate."""
-    assert FLAGS.keys() == {member.name for member in dataclasses.fields(Message)} - {"carried", "details"}
+    assert FLAGS.keys() == {member.name for member in dataclasses.fields(Message)} - {
+        "carried",
+        "details",
+        "payload_hashes",
+    }
     flags = {name: flag for name, flag in FLAGS.items() if name not in left_out}
     ran = command.run("send", "--as", "me", *(word for flag in flags.values() for word in flag[:2]))
     assert (ran.code, ran.err) == (0, "")

@@ -19,7 +19,7 @@ from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import label
 from recovery.model.suggestions import suggested
-from recovery.operations.doctor import Finding
+from recovery.operations.doctor import Finding, count_needing_other_keys
 from recovery.queue import database_runtime
 from recovery.short_ids import short_id
 from recovery.storage.moves import marks
@@ -53,7 +53,8 @@ def doctor(
 
     Before a deploy, use --app or --handler to list the unfinished workflows that would fail or behave differently with
     the new code. This runs the new code against the stored results of each workflow's completed steps. It takes no new
-    steps and stores nothing, but any code between the steps really runs.
+    steps and stores nothing, but any code between the steps really runs. It also counts the open tasks that need an
+    encryption key other than the first.
 
     The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors.
     """
@@ -94,12 +95,14 @@ def _rehearsal_findings(
     summary.
     """
     from recovery.cli.input.apps import load_app  # These are slow to import.
-    from recovery.worker.workflows.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
+    from recovery.worker.worker import Worker
+    from recovery.worker.workflows.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, OWNER, rehearse
 
     outcomes: Counter[str] = Counter()
     partly_checked = 0
     with redirect_stdout(sys.stderr), ProgressBar() as bar:
-        for prediction in rehearse(queue, load_app(app) if app else handlers.load(str(handler)), queues):
+        code = load_app(app) if app else handlers.load(str(handler))
+        for prediction in rehearse(queue, code, queues):
             task = prediction.task
             verdict = {FAILS: " would fail", CANNOT_TELL: ": cannot tell"}.get(prediction.outcome, " would differ")
             outcomes[prediction.outcome] += 1
@@ -115,3 +118,10 @@ def _rehearsal_findings(
         partly_checked
     )
     print(wrapped(f"Open tasks with steps: {outcomes.total()}. {counts}{partly}"), file=sys.stderr)
+    groups = Worker(queue, code, queues=queues, owner=OWNER).slots
+    if encryptions := [mark for slots in groups for callee in slots.callees for mark in callee.encryption_marks]:
+        names = [name for slots in groups for name in slots.queues]
+        count = database_runtime(queue).read(
+            lambda connection: count_needing_other_keys(connection, queue.settings.tables, names, encryptions)
+        )
+        print(f"Open tasks that need an encryption key other than the first: {count}.", file=sys.stderr)
