@@ -123,7 +123,7 @@ def asked_text(payload: object) -> str | None:
     fields = payload if isinstance(payload, dict) else {}
     for name in TEXT_FIELDS:
         if isinstance(text := fields.get(name), str) and text.strip():
-            return shortened(text if name == "question" else masked_urls(text))
+            return shortened(masked_urls(text))
     return None
 
 

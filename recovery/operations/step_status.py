@@ -15,7 +15,7 @@ from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
 from recovery.model.labels import asked_text
 from recovery.model.messages import function_of
-from recovery.model.secrets import MASK, SECRET_NAME, masked_start
+from recovery.model.secrets import MASK, SECRET_NAME, masked_start, masked_urls
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
 from recovery.repositories.sql.common import Sql
@@ -71,7 +71,7 @@ class StepStatus:
 
     def _outcome(self) -> str:
         when = clock_time(self.at or 0)
-        value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
+        value = "" if self.value is None else f" {_excerpt(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
         function = (self.label or "").partition("(")[0]
         is_secret = SECRET_NAME.search(f"{self.name} {self.target} {function}")  # Such as `task.once(get_token)`.
         if value and is_secret and self.state not in states.TASK_BAD_ENDS:
@@ -98,11 +98,11 @@ def as_status(row: StepCallRow) -> StepStatus:
         task_id=row.called,
         state=row.state,
         at=row.ended_at if row.wake_at is None else float(row.wake_at),
-        question=row.payload and shortened(json.loads(row.payload)["question"], TEXT_CHARACTERS),
-        answer=shortened(json.loads(str(row.result)), TEXT_CHARACTERS) if is_answered else None,
+        question=row.payload and _excerpt(json.loads(row.payload)["question"]),
+        answer=_excerpt(json.loads(str(row.result))) if is_answered else None,
         by=row.owner if is_answered else None,
         name=row.name,
-        comment=row.comment and shortened(row.comment, TEXT_CHARACTERS),
+        comment=row.comment and _excerpt(row.comment),
         taken_at=row.taken_at,
         value=_start_of(row.value_start or row.result_start),
         label=_sender_label(row.payload_start)
@@ -113,6 +113,10 @@ def as_status(row: StepCallRow) -> StepStatus:
 
 def _start_of(value: str | None) -> str | None:
     return value if value is None or len(value) <= TEXT_CHARACTERS else f"{value[: TEXT_CHARACTERS - 1]}…"
+
+
+def _excerpt(text: str, characters_max: int = TEXT_CHARACTERS) -> str:
+    return shortened(masked_urls(text), characters_max)
 
 
 def _sender_label(wait_payload: str | None) -> str | None:

@@ -151,7 +151,7 @@ def test_8_21_a_links_token_is_masked_for_people_only(command, others):
         shown = [command.run("list").out, command.run("show", task_id).out]
         shown += [visitor.get(path).html for path in ("/tasks", f"/tasks/{task_id}")]
     assert [("token=***" in text, "Zq9xW7" in text) for text in shown] == [(True, False)] * 4
-    assert "sig=for-you" in shown[-1]
+    assert "sig=***" in shown[-1]
     listing = command.run("list", "--argument", f"link={json.dumps(LINK)}", "--json")
     assert [task["task_id"] for task in listing.json_lines()] == [task_id]
     assert LINK in command.run("show", task_id, "--json").out

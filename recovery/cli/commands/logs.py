@@ -21,6 +21,7 @@ from recovery.cli.options import (
 )
 from recovery.model.encoding.display import escape_multiline, one_line
 from recovery.model.logs import Log, without_colours
+from recovery.model.secrets import masked_urls
 from recovery.model.states import DONE, RUNNING, SUSPENDED, TASK_ENDED, TASK_OPEN
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.model.workflows.steps import StepKind
@@ -79,7 +80,7 @@ class Printer:
         if log.end - last.end > len(output):
             self.remark("(Earlier output was not kept.)")
         if output:
-            print(escape_multiline(without_colours(output)), end="", flush=True)
+            print(escape_multiline(masked_urls(without_colours(output))), end="", flush=True)
             self._is_in_line = not output.endswith(("\n", "\r"))
         if log.progress_line() not in ("", last.progress_line()):
             self.remark(f"Progress: {log.progress_line()}")
@@ -87,7 +88,7 @@ class Printer:
     def remark(self, text: str) -> None:
         """Print a status message to standard error, separate from the task's own output."""
         self.end_line()
-        print(one_line(text), file=sys.stderr, flush=True)
+        print(one_line(masked_urls(text)), file=sys.stderr, flush=True)
 
     def end_line(self) -> None:
         """Print a newline if standard output is a terminal and the task's output stopped in the middle of a line."""

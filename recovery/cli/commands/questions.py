@@ -20,6 +20,7 @@ from recovery.cli.options import (
     explain_or_exit,
 )
 from recovery.cli.output.terminal import error_text, quotation, wrapped
+from recovery.model.access.answering import may_answer
 from recovery.model.durations import clock_time
 from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import requests_of
@@ -52,15 +53,21 @@ def questions(*, to: Person = None, database: DatabaseOrService, as_json: AsJson
 def format_questions(queue: Queue, tasks: list[Task], url: str) -> str:
     """Format questions as text, with one paragraph per question."""
     requests = requests_of(tasks, queue.task)
-    return "\n\n".join("\n".join(_lines(task, requests.get(task.task_id), url)) for task in tasks)
+    # A mask could hide a command from the person who answers. With the database's URL, that can be anybody.
+    access = queue.runtime.token_access()
+    paragraphs = (
+        _lines(task, requests.get(task.task_id), url, is_whole=access is None or may_answer(task, access))
+        for task in tasks
+    )
+    return "\n\n".join(map("\n".join, paragraphs))
 
 
-def _lines(task: Task, request: str | None, url: str) -> Iterator[str]:
+def _lines(task: Task, request: str | None, url: str, *, is_whole: bool) -> Iterator[str]:
     name = short_id(str(task.root)) + ("" if request is None else f" {quoted_text(request)}")
     yield wrapped(f"{short_id(task.task_id)}  {task.sender!r} asks {task.queue!r}, for request {name}")
-    yield from quotation(task.payload["question"])
+    yield from quotation(task.payload["question"], is_whole=is_whole)
     if choices := task.payload["choices"]:
-        yield from quotation(f"Choices: {', '.join(map(quoted, choices))}")
+        yield from quotation(f"Choices: {', '.join(map(quoted, choices))}", is_whole=is_whole)
     if task.state == ASKED:
         person = {"as": None if is_service(url) else task.queue}
         yield f"  Asked at {clock_time(task.received_at)}, open until {clock_time(task.deadline)}."

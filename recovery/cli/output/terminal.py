@@ -1,4 +1,4 @@
-"""Formats text for a terminal: escapes control characters, wraps and truncates lines, and aligns tables.
+"""Formats text for a terminal: masks URLs, escapes control characters, wraps and truncates lines, and aligns tables.
 
 Widths are measured in terminal cells. A character occupies 0, 1 or 2 cells.
 """
@@ -15,6 +15,7 @@ from typing import Final, TextIO
 from rich.cells import cell_len, chop_cells, set_cell_size
 
 from recovery.model.encoding.display import escape_multiline, printable
+from recovery.model.secrets import masked_urls
 
 COLUMN_CELLS_MIN: Final = 19
 """The minimum width to which a table column is truncated, so that ids and timestamps stay complete."""
@@ -31,9 +32,13 @@ def width() -> int:
     return shutil.get_terminal_size((sys.maxsize, 24)).columns
 
 
+def _shown(line: str) -> str:
+    return printable(masked_urls(line))
+
+
 def cut(text: str, cells_max: int | None = None) -> str:
     """Escape control characters in a line, and truncate it to the given width or the terminal's width."""
-    text = printable(text)
+    text = _shown(text)
     cells_max = width() if cells_max is None else cells_max
     return text if cell_len(text) <= cells_max else f"{set_cell_size(text, cells_max - 1)}…"
 
@@ -44,7 +49,7 @@ def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[st
     If the table is too wide for the terminal, the widest columns are truncated.
     """
     # `rich.table` is too slow: it takes a millisecond per row, and a list can have 100,000 rows.
-    widths = [max(cell_len(printable(text)) for text in column) for column in zip(*rows, strict=True)]
+    widths = [max(cell_len(_shown(text)) for text in column) for column in zip(*rows, strict=True)]
     line_cells = width()
     while sum(widths) + 2 * (len(widths) - 1) > line_cells and max(widths) > COLUMN_CELLS_MIN:
         widths[widths.index(max(widths))] -= 1
@@ -62,15 +67,15 @@ def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ())
     If a value in the last column does not fit, it is moved below its row and wrapped.
     """
     lines = table(rows, numbers)
-    if all(line.endswith(printable(row[-1])) for line, row in zip(lines, rows, strict=True)):
+    if all(line.endswith(_shown(row[-1])) for line, row in zip(lines, rows, strict=True)):
         return lines
     starts = table([row[:-1] for row in rows], numbers)
     start_cells = max(map(cell_len, starts)) + 2
     lines = []
     for start, row in zip(starts, rows, strict=True):
-        line = (set_cell_size(start, start_cells) + printable(row[-1])).rstrip()
+        line = (set_cell_size(start, start_cells) + _shown(row[-1])).rstrip()
         if cell_len(line) > width():
-            line = start if row is rows[0] else f"{start}\n{wrapped('  ' + printable(row[-1]))}"
+            line = start if row is rows[0] else f"{start}\n{wrapped('  ' + _shown(row[-1]))}"
         lines.append(line)
     return lines
 
@@ -86,7 +91,7 @@ def wrapped(text: str, indent_cells: int | None = None) -> str:
 
     By default, continuation lines are indented by two more spaces than the line that they continue.
     """
-    return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width(), indent_cells))
+    return "\n".join(part for line in text.split("\n") for part in _parts(_shown(line), width(), indent_cells))
 
 
 def error_text(sentence: object) -> str:
@@ -115,11 +120,12 @@ def _error_width() -> int:
         return sys.maxsize
 
 
-def quotation(text: str) -> Iterator[str]:
+def quotation(text: str, *, is_whole: bool = False) -> Iterator[str]:
     """Yield the lines of untrusted text, wrapped and prefixed with a vertical bar.
 
-    The prefix prevents the text from being mistaken for the command's own output.
+    The prefix prevents the text from being mistaken for the command's own output. With `is_whole`, URLs are not masked.
     """
+    text = text if is_whole else masked_urls(text)
     cells_max = max(COLUMN_CELLS_MIN, width() - 4)
     for line in escape_multiline(text).expandtabs().rstrip("\n").split("\n"):
         for part in _parts(line, cells_max, 0):

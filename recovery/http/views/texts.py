@@ -9,13 +9,13 @@ from datetime import datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from markupsafe import Markup
+from markupsafe import Markup, escape
 
 from recovery import system
 from recovery.model.encoding.display import escape_multiline
 from recovery.model.messages import Task
 from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, WILL_EXPIRE, Concern, FailureGroup
-from recovery.model.secrets import masked
+from recovery.model.secrets import MASK, masked, masked_urls
 from recovery.model.states import OPEN, OUTCOME_UNKNOWN, PENDING, RETRYING, TASK_BAD_ENDS
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
@@ -56,20 +56,27 @@ def filter_of(group: FailureGroup, state: str) -> str:
 
 
 def printable(value: object) -> object:
-    """Escape the unprintable characters in a template value.
+    """Mask the URLs in a template value, and escape its unprintable characters.
 
-    HTML that is marked as safe (`Markup`) has already been escaped, and is returned unchanged.
+    HTML that is marked as safe (`Markup`) is returned unchanged. So a link's address needs the filter `e`.
     """
-    return escape_multiline(value) if isinstance(value, str) and not hasattr(value, "__html__") else value
+    is_text = isinstance(value, str) and not hasattr(value, "__html__")
+    return escape_multiline(masked_urls(str(value))) if is_text else value
+
+
+def whole(text: str) -> Markup:
+    """Return a text as HTML, without masking it. A mask could hide a command from the person who answers."""
+    return escape(escape_multiline(text))
 
 
 def with_links(text: str) -> Markup:
-    """Return a text as HTML in which each https:// URL is a link. A link shows the full URL, with the host in bold."""
+    """Return a text as HTML, without masking it. Each https:// URL is a link that shows it, with the host in bold."""
     text = escape_multiline(text)
     parts = []
     end = 0
     for match in ADDRESS.finditer(text):
-        if address := PLAIN_ADDRESS.fullmatch(_without_punctuation(match[0])):
+        is_masked = f"={MASK}" in match[0]
+        if not is_masked and (address := PLAIN_ADDRESS.fullmatch(_without_punctuation(match[0]))):
             parts += [text[end : match.start()], LINK.format(address[0], address["host"], address["rest"])]
             end = match.start() + address.end()
     return Markup().join([*parts, text[end:]])
@@ -89,7 +96,7 @@ def is_long(question: Task) -> bool:
 
 def breakable(name: str) -> Markup:
     """Return a name as HTML. If it is long, a line may break after its underscores and dots."""
-    name = escape_multiline(name)
+    name = escape_multiline(masked_urls(name))
     is_long_word = any(len(word) > WORD_CHARACTERS_MAX for word in re.findall(r"[\w.]+", name))
     return Markup("<wbr>").join(re.split(r"(?<=[_.(])(?=[^\W_])", name) if is_long_word else [name])
 
@@ -113,7 +120,7 @@ def prose_and_json(value: Any, key: str) -> tuple[str, str]:
     With `key="prompt"`, for example, the text is the prompt and the JSON holds all other fields.
     """
     prose = ""
-    value = masked(value, in_links=key == "prompt")  # A question and a result keep their links.
+    value = masked(value, in_links=True)
     if isinstance(value, str) and value:
         return value, ""
     if isinstance(value, dict) and isinstance(value.get(key), str) and value[key]:

@@ -14,6 +14,7 @@ from recovery.model import states
 from recovery.model.messages import QueueStatus, WorkerStatus
 from recovery.model.overview import Concern, LargeBacklog
 from recovery.model.queue_limits import Pace
+from recovery.model.secrets import masked_urls
 from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import slots_of
 from recovery.operations.attention import wording
@@ -143,7 +144,9 @@ class Backlogs:
         if key is not None and (
             has_free_slot or (key is backlog and not self.facts.have_others_waited(status.queue, key))
         ):
-            return about_key, suggested("list", state=states.OPEN, queue=status.queue, key=key.key)
+            is_shown_whole = masked_urls(key.key or "") == key.key  # A masked key would select no task.
+            wanted_key = key.key if is_shown_whole else None
+            return about_key, suggested("list", state=states.OPEN, queue=status.queue, key=wanted_key)
         if slots is not None and 2 * slots.busy < slots.count:
             return [wording.idle_slots_cause(slots), *further], suggested("limit", status.queue)
         # `factor` is the factor by which throughput must increase.
