@@ -29,6 +29,8 @@ from recovery.model.messages import Access
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
 SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
+FROM_LINK: Final = ".link"
+"""Follows the token in the cookie if a sign-in link has created it, so that it belongs to this session alone."""
 SAFE_REDIRECT_PATH: Final = re.compile(r"/(tasks|questions|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII)
 """Matches the paths that a sign-in may redirect to. These are pages of this service, never another site."""
 PATH_CHARACTERS_MAX: Final = 2_000
@@ -81,7 +83,8 @@ class Page:
             access = None
             try:
                 visitor = visitor_of(request)
-                access = visitor.access if visitor else await self._service.access_of(request.cookies.get(COOKIE, ""))
+                token = request.cookies.get(COOKIE, "").removesuffix(FROM_LINK)
+                access = visitor.access if visitor else await self._service.access_of(token)
                 if access is None:
                     return to_sign_in(request, root_of(request) + login_path(path_and_query(request)))
                 with reading(Reading.EXCERPTS):
@@ -130,13 +133,15 @@ class Page:
         token = await self._service.call(create, name, operates=True, answers=True, expires_in=SIGNED_IN_SECONDS)
         if access := await self._service.access_of(token):
             self._site.linked.add(access.token_id)
-        return sign_in_response(request, token)
+        return sign_in_response(request, token + FROM_LINK)
 
     async def logout(self, request: Request) -> Response:
-        """Sign the user out by deleting the cookie that holds the token."""
+        """Sign the user out by deleting the cookie that holds the token. Revoke the token of a sign-in link."""
         try:
             fields = await checked_form(request)
-        except Problem as error:
+            if (cookie := request.cookies.get(COOKIE, "")).endswith(FROM_LINK):
+                await self._service.revoke(cookie.removesuffix(FROM_LINK))
+        except (RecoveryError, Problem) as error:
             return await self._error(request, error)
         response = redirect(request, login_path(fields.get("next")))
         response.delete_cookie(COOKIE, path=root_of(request) or "/")
