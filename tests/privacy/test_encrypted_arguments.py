@@ -7,14 +7,16 @@ from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any
+from urllib.parse import urlencode
 from zoneinfo import ZoneInfo
 
 import pytest
+import sentry_sdk
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from pydantic import AfterValidator, BaseModel, Field, SecretStr, field_serializer
 
-from recovery import App, InvalidEnvelope, Misconfigured, NextChunk, Postponed
+from recovery import App, InvalidEnvelope, Misconfigured, NextChunk, Postponed, handlers
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable
 from recovery.worker import Worker
@@ -312,11 +314,23 @@ def secret_app(way, seen):
         task.call(job.message(mail.link))
         task.call(fails.message(mail.link))
 
+    @way.task(queue="records", max_attempts=1)
+    def treat(record: encrypted(Record)):
+        text = f"{record!r} at wss://a.test/?{urlencode({'q': record.diagnosis})}"
+        handlers.log(text)
+        handlers.progress(text)
+        sentry_sdk.add_breadcrumb(message=text)
+        raise ValueError(text)
+
+    @way.task(queue="approved", approval="ann")
+    def approved(record: encrypted(Record)): ...
+
+    way.app.report_to_sentry()
     return way.app
 
 
 @pytest.mark.slow
-def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, capfd):
+def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, capfd, sentry_events):
     seen = []
     app = secret_app(way, seen)
     with Logs() as logs:
@@ -325,6 +339,8 @@ def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, ca
         flow_id = shop.send(app.tasks["flow"].message(Mail(subject="Reset", link=TEXT))).task_id
         shop.send_all([app.tasks["bulk"].message([SecretStr(f"{TEXT}-{number}")]) for number in range(3)])
         shop.send(app.tasks["fails"].message(SECRET))
+        record = Record(diagnosis=f"{TEXT} +/=")
+        shop.send_all([app.tasks[name].message(record) for name in ("treat", "approved")])
         shop.send(app.tasks["postponed"].message(SECRET))
         run_claimable(shop, app)
         shop.retry(flow_id)
@@ -334,9 +350,10 @@ def test_4_48_it_is_in_no_table_page_output_or_log(shop, way, clock, command, ca
     assert {name for name, secret in seen if secret.get_secret_value().startswith(TEXT)} == {"hook", "chunk", "batch"}
     assert "cannot open ***" in shop.task(flow_id).reason
     task_ids = [task.task_id for task in shop.tasks()]
-    commands = [["status"], ["list"], ["list", "--json"]]
+    commands = [["status"], ["list"], ["list", "--json"], ["questions"]]
     commands += [["show", task_id, *flags] for task_id in task_ids for flags in ([], ["--json"])]
-    shown = [str(_contents(shop.engine)), *logs.texts, *capfd.readouterr()]
+    shown = [str(_contents(shop.engine)), *logs.texts, *capfd.readouterr(), str(sentry_events)]
+    assert (len(shop.questions()), "?q=***" in shown[-1]) == (1, True)
     shown += [command.run(*words).out for words in commands]
     with ApiInThread(command.url) as api:
         visitor = Visitor(api, "root", operates=True)
