@@ -175,15 +175,31 @@ class Decider:
         return endings.of_result(member.claim, part, self._settings, member.callee.handler)
 
     def _of_error(self, attempt: Attempt, error: BaseException) -> Ending:
-        return endings.of_error(
+        ending = endings.of_error(
             attempt.claim,
             error,
             attempt.callee.backoff,
             is_stopping=attempt.should_stop(),
             permanent=attempt.callee.permanent,
             secrets=attempt.secrets,
-            handler=attempt.callee.handler,
         )
+        if ending.update is not None and ending.update.action is Action.FAIL and attempt.claim.max_attempts == 1:
+            ending.update.was_interrupted = _may_have_taken_effect(attempt, error)
+        return ending
+
+
+def _may_have_taken_effect(attempt: Attempt, error: BaseException) -> bool:
+    """Return True unless the function has never begun, or has itself raised `Permanent` (clause 11.36)."""
+    is_replay = attempt.callee.takes_steps and attempt.claim.fence > 1
+    if not (attempt.code.was_called or is_replay or attempt.callee.batch is not None):
+        return False
+    return attempt.code.has_returned or not all(map(_is_refusal, handlers.members(error)))
+
+
+def _is_refusal(error: BaseException) -> bool:
+    """Return whether an error is a `Permanent` that no other error has led to, unless `from None` hides that."""
+    has_context = error.__context__ is not None and not error.__suppress_context__
+    return isinstance(error, handlers.Permanent) and error.__cause__ is None and not has_context
 
 
 def _is_chunk(attempt: Attempt, result: object) -> bool:

@@ -236,8 +236,11 @@ def cut_off(tasks: Affected, times: int) -> Concern:
 
 def unknown_outcomes(calls: Affected) -> Concern:
     """Describe the calls that may have taken effect, although they did not succeed."""
-    what = "1 call with max_attempts=1 was" if calls.total == 1 else f"{calls.total} calls with max_attempts=1 were"
-    sentence = f"{what} interrupted, and may have taken effect. Check that before you retry, or use `recovery resolve`"
+    what = "1 call" if calls.total == 1 else f"{calls.total} calls"
+    sentence = (
+        f"{what} with max_attempts=1 did not succeed, but may have taken effect. Check that before you retry, or use "
+        '`recovery resolve`. A function declares that nothing happened with `raise Permanent("declined") from None`'
+    )
     command = suggested("list", state=states.OUTCOME_UNKNOWN) if calls.total > 1 else None
     return _with_error(kinds.OUTCOME_UNKNOWN, calls._replace(error=""), sentence, command)
 

@@ -39,7 +39,7 @@ CAUSE: Final = "cause"
 WRAPPED_ERROR: Final = "wrapped_error"
 """The subject of an entry whose `reason` is the message of the error that a failure was raised from (clause 8.20)."""
 OUTCOME_UNKNOWN: Final = "outcome_unknown"
-"""The subject of an entry that marks a call whose only attempt crashed or timed out (clause 11.36)."""
+"""The subject of an entry that marks a call whose failed attempt may have taken effect (clause 11.36)."""
 BUDGET: Final = "budget"
 """The subject of an entry on a root task that resets the chain's task count.
 

@@ -32,6 +32,7 @@ class UserCode:
     """Whether the handler or a hook is running. Only the thread that runs it writes here, so there is no lock."""
 
     thread_id: int | None = None
+    was_called = False
     has_returned = False
     has_returned_coroutine = False
     """Whether the handler turned out to be async, behind a synchronous decorator."""
@@ -57,6 +58,10 @@ class UserCode:
         """Record that this thread is about to call the user's code."""
         self.thread_id = threading.get_ident()
         self._entered.append(True)
+
+    def notice_call(self) -> None:
+        """Record that the handler itself is about to be called."""
+        self.was_called = True
 
     def notice_items(self, items: list[Any]) -> None:
         """Record the list that a function with `batch=` is about to get."""

@@ -1,12 +1,15 @@
 """A call that must not run twice, and may have taken effect, is never silent (clause 11.36)."""
 
+import json
 import shlex
+import sys
 import time
 from contextlib import suppress
 
 import pytest
 
-from recovery import CallFailed, Finish, Message, Permanent, WrongState
+from recovery import App, CallFailed, Finish, Message, Permanent, WrongState
+from recovery.agents.command import CommandHandler
 from recovery.handlers import Stopped
 from recovery.testing import run_claimable
 from recovery.worker import Worker
@@ -48,12 +51,12 @@ def killed(queue, clock):
         (raising(ReadTimeout), True),
         (lambda queue, _: queue.cancel(queue.claim("w", ["code"]).task_id), True),
         (lambda queue, _: queue.cancel(queue.tasks(queue="code")[0].task_id), False),
-        (raising(ValueError), False),
+        (raising(ValueError), True),
         (raising(Permanent("declined")), False),
     ],
     ids=["killed", "stopped", "timeout", "client's timeout", "cancelled", "never started", "error", "permanent"],
 )
-def test_11_36_only_an_interrupted_call_needs_attention_after_its_caller_went_on(shop, clock, end, is_unknown):
+def test_11_36_a_call_that_may_have_acted_needs_attention_after_its_caller_went_on(shop, clock, end, is_unknown):
     request, call = call_of(shop)
     end(shop, clock)
     run_claimable(shop, carries_on)
@@ -64,6 +67,52 @@ def test_11_36_only_an_interrupted_call_needs_attention_after_its_caller_went_on
     else:
         with pytest.raises(WrongState):
             shop.resolve(call)
+
+
+def declines(how):
+    try:
+        raise LookupError
+    except LookupError as error:
+        if how == "from None":
+            raise Permanent("declined") from None
+        if how == "from error":
+            raise Permanent("declined") from error
+        if how == "while handling":
+            raise Permanent("declined")  # noqa: B904 - as a hurried user writes it
+        if how == "unstorable result":
+            return object()
+        raise
+
+
+@pytest.mark.parametrize(
+    "how", ["from None", "from error", "while handling", "permanent=", "unstorable result", "invalid arguments"]
+)
+def test_11_36_only_the_function_can_say_that_nothing_happened(shop, how):
+    app = App()
+
+    @app.task(max_attempts=1, permanent=Exception)
+    def pay(how: str):
+        return declines(how)
+
+    @app.task(steps=True)
+    def order(task):
+        message = pay.message(how)
+        if how == "invalid arguments":
+            message = Message(message.to, json.loads(json.dumps(message.payload).replace(f'"{how}"', "[]")))
+        task.call(message, max_attempts=1)
+
+    request = shop.send(order.message()).task_id
+    run_claimable(shop, app)
+    assert shop.task(request).state == "failed"
+    assert len(unknown(shop)) == (how not in ("from None", "invalid arguments"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("code", [1, 65])
+def test_11_36_a_program_says_it_with_its_exit_code(shop, code):
+    _, call = call_of(shop)
+    Worker(shop, CommandHandler(shop, [sys.executable, "-c", f"exit({code})"]), queues=["code"]).step()
+    assert (shop.task(call).state, unknown(shop)) == ("failed", [call] * (code != 65))
 
 
 def test_11_36_a_call_that_may_be_repeated_needs_no_attention(shop, clock):
@@ -110,7 +159,7 @@ def test_11_36_the_advised_retry_skips_only_the_request_with_an_unknown_call(sho
 
     clock.advance(time.time() - clock.now)  # The command has the real time.
     declined, _ = call_of(shop, delegates)
-    fail_with(ValueError)
+    fail_with(Permanent)
     request, call = call_of(shop, delegates)
     fail_with(TimeoutError)
     if history == "dismissed":

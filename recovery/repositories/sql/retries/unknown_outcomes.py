@@ -16,7 +16,7 @@ from recovery.storage.settings import WEEK_SECONDS
 
 
 def has_unknown_outcome(tables: Tables) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that an unsuccessful task is a call whose only attempt was interrupted."""
+    """Build the SQL condition that an unsuccessful task is a call whose only attempt may have taken effect."""
     tasks = tables.tasks
     journal = tables.journal
     marks = sa.select(journal.c.number).where(journal.c.number == tasks.c.number, journal.c.subject == OUTCOME_UNKNOWN)
