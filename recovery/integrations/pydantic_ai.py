@@ -60,7 +60,7 @@ NO_PRICE: Final = (
 OTHER_PROMPT: Final = "The agent's prompt differs from that of its stored run"
 PROMPT_REMEDY: Final = (
     "Code between steps runs again, so read what can vary, such as the time or a list of rows, with task.once. If a "
-    "deploy has reworded the prompt, restore it and retry. To begin anew, use `recovery retry --from-start`."
+    "deploy has reworded the prompt, restore it and retry."
 )
 SAME_PROMPT: Final = (
     "The agent {name!r} runs several times with the same prompt, so a replay tells those runs apart only by their "
@@ -85,10 +85,7 @@ OUTPUT_CHANGED: Final = (
     "one. Steps that are already stored used the first. Read and change the validator's data with current_steps().once."
 )
 OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
-VERDICT_REMEDY: Final = (
-    "The first result cannot be restored. Let validators read what can vary with task.once. To begin anew, use "
-    "`recovery retry --from-start`."
-)
+VERDICT_REMEDY: Final = "The first result cannot be restored. Let validators read what can vary with task.once."
 DEPS_CHANGED: Final = "The tool {name!r} changed the run's deps, which a replay will not do. Return the new value."
 OUTPUT_REPEATED: Final = (
     "The output function {name} runs again in each replay. If it has a side effect, make it async, and put that effect "

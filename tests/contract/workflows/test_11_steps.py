@@ -66,9 +66,8 @@ def test_11_2_a_step_that_differs_fails_at_once(queue):
     numbers = itertools.count(7_000)
     task = run(queue, lambda payload, task: task.call("echo", {"n": next(numbers)}))
     assert (task.state, task.attempts) == ("failed", 1)
-    assert all(words in task.reason for words in ("Step 1", "task.once", "recovery retry --from-start"))
-    assert f"restore its code, and go on with `recovery retry {task.task_id[:12]}`" in task.reason
-    assert task.reason.endswith(f"finished effects: recovery retry --from-start {task.task_id[:12]}")
+    assert all(words in task.reason for words in ("Step 1", "task.once"))
+    assert task.reason.endswith(f"restore it, then run: recovery retry {task.task_id[:12]}")
     assert "700" not in task.reason.replace(task.task_id[:12], "")
     mended = app_of(request=lambda payload, task: task.once(int))
     assert (
