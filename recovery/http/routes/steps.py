@@ -61,7 +61,7 @@ from recovery.model.validation import (
 from recovery.model.workflows import new_steps
 from recovery.model.workflows.approvals import ApprovalRequirement, Decision
 from recovery.model.workflows.events import wait_payload
-from recovery.model.workflows.steps import FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
+from recovery.model.workflows.steps import FIRST_STEP, MARKS, NewStep, Note, StepItem, StepKind, StepNote
 
 routes: Final = Routes()
 NUMBER_MAX: Final = 2**31 - 1
@@ -176,7 +176,7 @@ def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep
     return new_steps.call_step(claim.task_id, number, values.get("messages", []), settings)
 
 
-OWN_NOTES: Final = (Note.FAILED, Note.LATE, Note.BEGUN, Note.LATE_EVENT, Note.UNCOMMITTED)
+OWN_NOTES: Final = (Note.FAILED, Note.LATE, Note.BEGUN, Note.LATE_EVENT, *MARKS)
 NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in OWN_NOTES]
 """The kinds of step note that a worker may report. The other kinds are recorded only by the queue itself."""
 NOTE_FIELDS: Final[Fields] = {

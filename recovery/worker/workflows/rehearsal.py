@@ -95,7 +95,7 @@ class _DryReplay(Replay):
             self.fail(handlers.Later(0))
 
     def look_up(self, step: Step) -> Waits:
-        items = self.stored.reach(step.wanted, is_cleanup=bool(step.handled))
+        items = self._reach(step)
         if not items:
             step.wanted.build(self._attempt.claim.task_id, self.stored.next_number)
             self.unchecked = len(self.stored.ahead())

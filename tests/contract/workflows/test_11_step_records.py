@@ -75,10 +75,10 @@ def firm(request, queue, database_url, clock, monkeypatch):
 
 
 @in_each_way
-@pytest.mark.parametrize(("kind", "is_retried"), [("call", True), ("once", False)])
-def test_11_21_going_on_without_a_cleanup_needs_attention(queue, firm, kind, is_retried):
-    """After a retry, which warns, or at the next attempt. The cleanup does not run again."""
-    bugs = [KeyError] * (100 if is_retried else 1)
+@pytest.mark.parametrize(("kind", "bug_count"), [("call", 100), ("once", 1)])
+def test_11_21_going_on_without_a_cleanup_needs_attention(queue, firm, kind, bug_count):
+    """Only a retry goes on, and it warns. The cleanup does not run again."""
+    bugs = [KeyError] * bug_count
 
     @firm.handler
     async def order(payload, task):
@@ -96,13 +96,13 @@ def test_11_21_going_on_without_a_cleanup_needs_attention(queue, firm, kind, is_
 
     request = queue.send("request", {}).task_id
     firm.run()
-    if is_retried:
-        assert attention(queue) == {"failed": 1}
-        bugs.clear()
-        assert queue.retry(request).warnings == (
-            "a retry keeps these cleanups, and does not redo what they undid: step 2, call 'pay' named 'refund'",
-        )
-        firm.run()
+    assert attention(queue) == {"failed": 1}
+    bugs.clear()
+    cleanup = f"step 2, {kind} '{'pay' if kind == 'call' else 'append'}' named 'refund'"
+    assert queue.retry(request).warnings == (
+        f"a retry keeps these cleanups, and does not redo what they undid: {cleanup}",
+    )
+    firm.run()
     assert (firm.bank.paid, attention(queue)) == (["charge", "refund", "ship"], {"steps_differ": 1})
 
 
