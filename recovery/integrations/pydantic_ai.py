@@ -6,23 +6,18 @@ import hashlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
 from decimal import Decimal
-from enum import Enum
 from functools import partial
-from itertools import islice
 from typing import Any, Final, Literal, NoReturn
-from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.encoding.comparison import field_names, is_mapped
-from recovery.model.validation import JSON_VALUES_MAX
+from recovery.model.workflows.input_changes import Snapshot
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -86,7 +81,6 @@ OUTPUT_CHANGED: Final = (
 )
 OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
 VERDICT_REMEDY: Final = "The first result cannot be restored. Let validators read what can vary with task.once."
-DEPS_CHANGED: Final = "The tool {name!r} changed the run's deps, which a replay will not do. Return the new value."
 OUTPUT_REPEATED: Final = (
     "The output function {name} runs again in each replay. If it has a side effect, make it async, and put that effect "
     "in current_steps().once."
@@ -207,10 +201,10 @@ class _AgentRun:
     async def _call_tool(self, body: Callable[[], Awaitable[Any]]) -> object:
         """Return a tool's result, with what other agents have added to the run's usage meanwhile."""
         usage = deepcopy(self.context.usage)
-        deps = _snapshot_of(self.context.deps)
+        deps = Snapshot({"deps": self.context.deps})
         result = await _with_cost_of_helpers(body, self)
-        if _snapshot_of(self.context.deps) != deps:
-            warn_once(DEPS_CHANGED.format(name=self.tool_name))
+        if deps.has_changed():
+            handlers.current_steps()._run.replay.notice_lost_changes()
         if self.context.usage == usage:
             return _with_facts(result)
         return _with_facts(result, usage=durable_exec.JSON_CODEC.dump(RunUsage, self.context.usage - usage))
@@ -469,28 +463,6 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         except REJECTIONS:  # Another capability's hook has rejected the output.
             run.notice_rejection()
             raise
-
-
-def _snapshot_of(deps: object) -> object:
-    """List the plain values in the containers, models and dataclasses of `deps`. Rows and clients are not read."""
-    snapshot: list[object] = []
-    seen = set()
-    parts: list[Any] = [deps]
-    with suppress(Exception):  # For example, another thread may be changing a dict.
-        for part in parts:  # The list grows during the loop.
-            kind = type(part)
-            is_plain = issubclass(kind, str | int | float | Decimal | date | UUID | Enum)
-            snapshot.append((kind, hash(part) if is_plain else None))
-            if is_plain or id(part) in seen or is_mapped(kind):
-                continue
-            seen.add(id(part))
-            if issubclass(kind, dict | list | tuple | set):
-                items = part.items() if isinstance(part, dict) else part
-                parts += islice(items, max(0, JSON_VALUES_MAX - len(parts)))
-            elif names := field_names(part):
-                read = vars(part).get if hasattr(part, "__dict__") else partial(getattr, part)  # It may have slots.
-                parts += map(read, names)
-    return snapshot
 
 
 def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:

@@ -86,8 +86,9 @@ class Decider:
     def _decide_single(
         self, attempt: Attempt, result: Any, raised: BaseException | None
     ) -> tuple[Ending, BaseException | None]:
+        if (replay := attempt.steps.replay) is not None:
+            replay.refuse_lossy_wait()
         ending, error = self._ending_of(attempt, result, raised)
-        replay = attempt.steps.replay
         if replay is not None and replay.is_last_attempt and ending.kind is Kind.FAILED and ending.update is not None:
             ending.kind = Kind.PERMANENT
             ending.update.retryable = False

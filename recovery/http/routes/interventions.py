@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, TypeAlias
 
 from starlette.responses import Response
 
+from recovery.errors import RecoveryError
 from recovery.http.context import Context
 from recovery.http.fields import (
     ANY,
@@ -90,11 +91,18 @@ async def retry(
     expires_in: Annotated[float | None, EXPIRES_IN] = None,
     from_start: Annotated[bool, FLAG.described("true: discard the task's steps and checkpoint.")] = False,
     budget_usd: Annotated[float | None, BUDGET] = None,
+    is_bulk: Annotated[bool, FLAG.described("true: refuse a task that a bulk retry skips.")] = False,
 ) -> Response:
     """Retry a task that failed, was cancelled or expired."""
     await context.service.use_rate(context.access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
-    ack = await context.service.call(context.queue.retry, task.task_id, by=actor(context.access), why=why, **options)
+    options |= {"by": actor(context.access), "why": why}
+    if is_bulk:
+        (ack,) = await context.service.call(context.queue.retry_batch, [task.task_id], **options)
+        if isinstance(ack, RecoveryError):
+            raise ack
+    else:
+        ack = await context.service.call(context.queue.retry, task.task_id, **options)
     warnings = {"warnings": ack.warnings} if ack.warnings else {}
     return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
 

@@ -238,6 +238,16 @@ def begin_once(
     )
 
 
+def _read_changes(value: object, name: str, context: Context) -> str:
+    text: str = checked_type(value, name, str)
+    if len(text) > (limit := context.queue.settings.json_bytes_max) or not (text.isascii() and text.isprintable()):
+        raise Problem(422, f"{name} must have at most {limit} characters of printable ASCII.", name)
+    return text
+
+
+CHANGES: Final = Field(STRING, _read_changes).described("What the function has changed in its dicts and lists.")
+
+
 @routes.add("POST", "/claims/once", {204: ("The step is stored.", None)})
 def add_once(
     context: Context,
@@ -250,11 +260,12 @@ def add_once(
     is_cleanup: Annotated[bool, IS_CLEANUP] = False,
     is_uncommitted: Annotated[bool, FLAG.described("Whether the function left uncommitted changes.")] = False,
     has_details: Annotated[bool, HAS_DETAILS] = False,
+    changes: Annotated[str | None, CHANGES] = None,
 ) -> Response:
     """Store the result of a `task.once()` call, so that its function is not called again. Safe to repeat."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
     step = replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup, is_uncommitted=is_uncommitted)
-    context.queue.runtime.add_once(claim, replace(step, has_details=has_details))
+    context.queue.runtime.add_once(claim, replace(step, has_details=has_details, changes=changes))
     return Response(status_code=204)
 
 

@@ -103,6 +103,7 @@ class _DryReplay(Replay):
             self.fail(handlers.Later(0))
         step.items = items
         yield from self._load_large_values(items)
+        self._restore_changes(step)
 
     def _read(self, number: int | None = None) -> list[StepItem]:
         return database_runtime(self._queue).steps_of_task(self._attempt.claim.task_id, number)

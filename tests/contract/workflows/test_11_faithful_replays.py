@@ -1,10 +1,17 @@
 """A replay is the same as the first run, or fails with advice that works (clauses 11.21, 11.25 and 11.37)."""
 
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import count
+
 import pytest
 
-from recovery import CallFailed, Permanent
+from recovery import CallFailed, Permanent, Retry, WrongState
 from recovery.model.failures import short_error
 from recovery.testing import run_claimable
+from recovery.worker import Worker
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.steps import app_of, run_to_end, started
 
 
@@ -95,3 +102,163 @@ def test_11_21_a_fallback_goes_on_even_if_a_deploy_adds_a_step(queue, added):
     run_claimable(queue, app_of(request=fulfil, express=refuses))
     run_claimable(queue, app_of(request=lambda _, task: fulfil(_, task, added), post=lambda _: effects.append("post")))
     assert (queue.task(task_id).state, effects) == ("done", ["post", *["log"] * bool(added), "mail"])
+
+
+def charge_in_helper(task, charge, order):
+    return task.once(lambda: charge(order))
+
+
+@pytest.mark.parametrize("remedy", ["name", "once"])
+@pytest.mark.parametrize("form", ["argument", "closure", "default", "helper", "inner function"])
+def test_11_25_one_order_never_gets_the_result_of_another(queue, form, remedy):
+    charged = []
+
+    def charge(order):
+        charged.append(order["id"])
+
+    def unpaid():
+        return [{"id": number} for number in (1, 2, 3) if number not in charged]
+
+    def collect(_, task, remedy=None):
+        def inner():
+            return charge(order)
+
+        for order in task.once(unpaid) if remedy == "once" else unpaid():
+            steps = task.named(f"charge {order['id']}") if remedy == "name" else task
+            if form == "helper":
+                charge_in_helper(steps, charge, order)
+            else:
+                forms = {
+                    "argument": (charge, order),
+                    "closure": (lambda: charge(order),),  # noqa: B023 - it is called at once
+                    "default": (lambda order=order: charge(order),),
+                    "inner function": (lambda: inner(),),
+                }
+                steps.once(*forms[form])
+            (task.named(f"rest {order['id']}") if remedy == "name" else task).sleep(60)
+
+    task = run_to_end(queue, app_of(request=collect))
+    assert (task.state, charged) == ("failed", [1])
+    assert "Name the step, or read the value with once" in short_error(task.reason)
+    mended = app_of(request=lambda _, task: collect(_, task, remedy))
+    assert (run_to_end(queue, mended, task.task_id, from_start=True).state, charged) == ("done", [1, 2, 3])
+
+
+def test_11_25_what_was_captured_outside_the_run_is_not_compared(queue):
+    runs = []
+
+    def outside():
+        return len(runs)
+
+    async def handler(_, task):
+        runs.append(None)
+        counts = [await task.once(outside), await task.once(lambda: len(runs))]
+        await task.sleep(1)
+        return counts
+
+    assert run_to_end(queue, app_of(request=handler)).result == [1, 1]
+
+
+@dataclass
+class Cart:
+    cents: int
+
+
+def reprice(order, cart):
+    order["lines"].sort(key=lambda line: line["cents"])
+    order["lines"][0]["cents"] -= Decimal("0.50")
+    order[7] = {"cart": cart, "tags": ("sale", None, True, 1.5)}
+    del order["coupon"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_11_37_a_replay_and_a_retry_restore_changes_to_dicts_and_lists(queue, is_async):
+    seen = []
+    errors = [Permanent()]
+
+    async def run(step):
+        dear = {"cents": Decimal(9)}
+        order = {"lines": [dear, {"cents": Decimal(2)}], "coupon": "secret"}
+        cart = Cart(1)
+        total = 0
+
+        def add():
+            nonlocal total
+            total += 1
+
+        await step("once", reprice, order, cart)
+        await step("once", add)
+        seen.append((repr(order), order["lines"][1] is dear, order[7]["cart"] is cart, total))
+        await step("sleep", 1)
+        if errors:
+            raise errors.pop()
+
+    async def coroutine(_, task):
+        await run(lambda name, *arguments: getattr(task, name)(*arguments))
+
+    def plain(_, task):
+        async def step(name, *arguments):
+            return getattr(task, name)(*arguments)
+
+        with suppress(StopIteration):
+            run(step).send(None)
+
+    app = app_of(request=coroutine if is_async else plain)
+    assert run_to_end(queue, app, run_to_end(queue, app).task_id).state == "done"
+    assert (seen, seen[0][1:]) == ([seen[0]] * 3, (True, True, 1))
+
+
+def test_11_37_changes_are_not_restored_into_other_content(queue):
+    numbers = count()
+
+    def handler(_, task):
+        task.named("add").once(list.append, [next(numbers)], "new")
+        task.sleep(1)
+
+    assert "has other content now" in run_to_end(queue, app_of(request=handler)).reason
+
+
+@pytest.mark.parametrize("end", ["wait", "error"])
+def test_11_37_a_changed_object_fails_until_the_code_is_mended(queue, end):
+    effects = []
+    errors = [Retry(0)] * (end == "error")
+
+    def discount(cart, *, is_mended):
+        effects.append("discount")
+        if not is_mended:
+            cart.cents -= 5
+        return 15
+
+    def checkout(_, task, *, is_mended=False):
+        task.once(effects.append, "before")
+        cents = task.once(discount, Cart(20), is_mended=is_mended)
+        task.once(effects.append, "after")
+        if errors:
+            raise errors.pop()
+        return task.call("pay", {"cents": cents})
+
+    task = run_to_end(queue, app_of(request=checkout, pay=effects.append))
+    assert short_error(task.reason).endswith(
+        "Mend the code first, because a retry runs that step again, with its effects."
+    )
+    assert [group.retry_command for group in queue.overview().attention[-1].groups] == [None]
+    assert [type(outcome) for outcome in queue.retry_batch([task.task_id])] == [WrongState]
+    mended = app_of(request=lambda _, task: checkout(_, task, is_mended=True), pay=effects.append)
+    assert run_to_end(queue, mended, task.task_id).state == "done"
+    assert effects == ["before", "discount", "after", "discount", {"cents": 15}]
+
+
+@pytest.mark.slow
+def test_11_37_changes_and_bulk_retries_with_a_token(queue, remote):  # noqa: F811
+    def handler(payload, task):
+        task.once(dict.update, payload, {"cents": 15})
+        if payload["loses"]:
+            task.once(setattr, Cart(20), "cents", 15)
+        task.sleep(0)
+        return payload["cents"]
+
+    kept, lost = (remote.send("code", {"loses": loses}).task_id for loses in (False, True))
+    Worker(remote, handler, queues=["code"]).run(drain=True)
+    assert queue.task(kept).result == 15
+    assert "a bulk retry skips it" in str(remote.retry_batch([lost])[0])
+    assert "repeats these steps" in str(remote.retry(lost).warnings)

@@ -182,15 +182,9 @@ def test_11_24_a_new_step_before_an_unnamed_one_fails(queue):
     assert (task.reason.startswith("A new step comes before the unnamed step 1"), effects) == (True, [])
 
 
-@pytest.mark.parametrize(
-    ("after", "remark"),
-    [
-        (lambda _, task: [task.once(str, "bob"), task.ask("boss", "Go?")], "had other arguments"),
-        (lambda _, task: None, "returned without reaching it"),
-    ],
-)
-def test_11_25_unnamed_steps_that_differ_go_on_and_need_attention(queue, clock, caplog, after, remark):
-    task = deployed(queue, lambda _, task: [task.once(str, "ann"), task.ask("boss", "Go?")], after)
+def test_11_25_an_unnamed_step_that_is_not_reached_needs_attention(queue, clock, caplog):
+    remark = "returned without reaching it"
+    task = deployed(queue, lambda _, task: [task.once(str, "ann"), task.ask("boss", "Go?")], lambda _, task: None)
     assert (task.state, attention(queue)) == ("done", {"steps_differ": 1})
     assert remark in str(queue.explain(task.task_id))
     assert remark in caplog.text

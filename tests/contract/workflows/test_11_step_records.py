@@ -8,7 +8,6 @@ import multiprocessing
 import random
 import sqlite3
 import threading
-import uuid
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -236,9 +235,9 @@ def mail(*_):
     ("take", "is_reversed", "remark"),
     [
         (lambda task, name: task.once(mail, customer(name)), False, None),
-        (lambda task, name: task.once(mail, {"to": [customer(name)]}), True, "had other arguments"),
+        (lambda task, name: task.once(mail, {"to": [customer(name)]}), True, "has other arguments now"),
         (lambda task, name: task.once(mail, object()), False, "do not distinguish it from another step"),
-        (lambda task, name: task.once(lambda: name), False, "do not distinguish it from another step"),
+        (lambda task, name: task.once(lambda: name), False, None),
         (lambda task, name: task.once(mail, object(), name), False, None),
         (lambda task, name: task.named(name).once(mail, object()), True, None),
         (lambda task, name: task.once(random.random), False, None),
@@ -268,7 +267,8 @@ def test_11_25_steps_that_may_be_mixed_up_need_attention(queue, take, is_reverse
         task.call("echo", {})
 
     task = run_to_end(queue, app_of(request=handler, echo=lambda _: is_reversed and names.reverse()))
-    assert (task.state, attention(queue)) == ("done", {"steps_differ": 1} if remark else {})
+    needs = {"failed" if is_reversed else "steps_differ": 1} if remark else {}
+    assert (task.state, attention(queue)) == ("failed" if "failed" in needs else "done", needs)
     assert (remark or "") in str(queue.explain(task.task_id))
 
 
@@ -613,21 +613,19 @@ def test_11_21_the_sends_of_two_functions_are_different_steps(queue, sender):
 
 
 @in_each_way
-def test_11_6_a_once_that_changes_its_argument_is_warned_of(firm, queue, caplog):
+def test_11_37_a_replay_restores_what_a_once_has_changed_in_its_argument(firm, queue):
     def redeem(order):
         order["cents"] -= 300
 
-    redeem.__name__ += uuid.uuid4().hex  # Each process warns only once about a function.
-
     @firm.handler
     async def request(payload, task):
-        await firm.step(task.once(len, payload))
         await firm.step(task.once(redeem, payload))
+        await firm.step(task.sleep(0))
+        return payload["cents"]
 
-    queue.send("request", {"cents": 1_000})
+    task_id = queue.send("request", {"cents": 1_000}).task_id
     firm.run()
-    (warning,) = caplog.messages
-    assert redeem.__name__ in warning
+    assert queue.task(task_id).result == 700
 
 
 def test_11_7_a_workflow_can_read_the_time_twice_and_sleep_until_a_past_time(queue):

@@ -55,14 +55,14 @@ def finished(queue, handler):
     return run_request(queue, app_of(default=handler), queue.send("default", {}).task_id)
 
 
-def is_flagged(queue, task):
-    """Return whether a request, which must have gone on to its end, needs attention for a skipped step."""
-    assert task.state == "done", task.reason
-    return any(task.task_id in each.task_ids for each in queue.overview().attention if each.kind == "step_uncommitted")
+def is_flagged(task):
+    """Return whether a request has failed for a step's uncommitted changes. Otherwise it must be done."""
+    assert task.state == "done" or "left uncommitted changes in a session. Commit inside the step" in task.reason
+    return task.state == "failed"
 
 
 def is_flagged_after(queue, handler):
-    return is_flagged(queue, finished(queue, handler))
+    return is_flagged(finished(queue, handler))
 
 
 CHANGES = {
@@ -88,7 +88,7 @@ HARMLESS = {
 @pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("name", CHANGES | HARMLESS)
-def test_11_37_only_the_steps_own_changes_count(queue, books, caplog, name):
+def test_11_37_only_the_steps_own_changes_count(queue, books, name):
     def handler(_, task):
         with orm.Session(books) as session:
             session.get(Credit, 1).cents = 2
@@ -97,13 +97,13 @@ def test_11_37_only_the_steps_own_changes_count(queue, books, caplog, name):
             grant(session)
             task.sleep(1)
 
-    assert is_flagged_after(queue, handler) == caplog.text.count("because a replay skips it") == (name in CHANGES)
+    assert is_flagged_after(queue, handler) == (name in CHANGES)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("slots", [1, 2])
 @pytest.mark.parametrize("error", [ValueError, Permanent, Later(5), Stopped], ids=["error", "final", "later", "stop"])
-def test_11_37_only_a_run_that_skips_the_step_needs_attention(queue, books, caplog, slots, error):
+def test_11_37_a_replay_fails_and_a_retry_runs_the_step_again(queue, books, slots, error):
     errors = [error]
 
     def handler(_, task):
@@ -116,15 +116,13 @@ def test_11_37_only_a_run_that_skips_the_step_needs_attention(queue, books, capl
     task_id = queue.send("default", {}).task_id
     worker = Worker(queue, handler, slots=slots)
     worker.run()
-    assert "step_uncommitted" not in [concern.kind for concern in queue.overview().attention]
-    if error is Permanent:
-        assert "may be lost (commit inside each step): step 1, once 'grant'" in str(queue.retry_warnings([task_id]))
-        assert "may be lost" not in str(queue.retry_warnings([task_id], from_start=True))
-        task_id = queue.retry(task_id).task_id
-    assert is_flagged(queue, run_request(queue, app_of(default=handler), task_id))
-    (step,) = queue.explain(task_id).steps
-    assert "may be lost; commit inside the step" in step.remarks[0]
-    assert f"{task_id[:12]}, step 1: {step.remarks[0]}" in caplog.text
+    app = app_of(default=handler)
+    assert error is Permanent or is_flagged(run_request(queue, app, task_id))
+    assert "their changes first: step 1, once 'grant'" in str(queue.retry_warnings([task_id]))
+    assert "their changes first" not in str(queue.retry_warnings([task_id], from_start=True))
+    assert not is_flagged(run_request(queue, app, queue.retry(task_id).task_id))
+    with orm.Session(books) as session:
+        assert session.query(Credit).count() == 2
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback", "close"])
@@ -209,7 +207,7 @@ def test_11_37_sqlite_does_not_wait_for_a_steps_lock(open_queue, engine):
 
     queue = open_queue(principal="firm", busy_seconds=120)
     task = finished(queue, handler)
-    assert "Commit inside the step" in task.reason if engine.name == "sqlite" else is_flagged(queue, task)
+    assert "Commit inside the step" in task.reason
 
 
 @only_sqlite
@@ -231,7 +229,7 @@ def test_11_37_a_session_of_app_around_counts(queue, books):
         task.once(lambda: bool(CHANGES["text"](session)))
         task.sleep(1)
 
-    assert is_flagged(queue, run_request(queue, app, queue.send("default", {}).task_id))
+    assert is_flagged(run_request(queue, app, queue.send("default", {}).task_id))
 
 
 @only_sqlite
@@ -266,7 +264,7 @@ def test_11_37_with_a_token(queue, remote, books, end):  # noqa: F811
 
     task_id = remote.send("code", {}).task_id
     Worker(remote, handler, queues=["code"]).run(drain=True)
-    assert is_flagged(queue, queue.task(task_id)) == (end == "close")
+    assert is_flagged(queue.task(task_id)) == (end == "close")
 
 
 @pytest.mark.parametrize("ids", [[], [1]], ids=["no match", "match"])
@@ -288,27 +286,27 @@ def test_11_37_an_update_with_returning_counts_unless_it_is_known_to_match_nothi
     assert is_flagged_after(queue, handler) == (bool(ids) or engine.name == "sqlite")
 
 
-def test_11_37_the_mark_follows_a_kept_step_through_retries(queue, books):
-    failures = {"ship": [Permanent()], "end": [Permanent()]}
+def test_11_37_a_retry_repeats_even_a_named_cleanup_whose_changes_were_lost(queue, books):
+    failures = [Permanent()]
 
-    def fail_once(place):
-        if failures[place]:
-            raise failures[place].pop()
+    def ship(_):
+        if failures:
+            raise failures.pop()
 
-    def handler(_, task):
+    def handler(_, task, *, commits=False):
         try:
             task.call("ship", {})
         finally:
             with orm.Session(books) as session:
                 task.named("credit").once(grant, session)
-        fail_once("end")
+                if commits:
+                    session.commit()
 
-    app = app_of(default=handler, ship=lambda _: fail_once("ship"))
-    task = run_request(queue, app, queue.send("default", {}).task_id)
-    for _ in range(2):
-        task = run_request(queue, app, queue.retry(task.task_id).task_id)
-    assert is_flagged(queue, task)
-    assert ["may be lost" in str(step.remarks) for step in queue.explain(task.task_id).steps] == [False, True]
+    task = run_request(queue, app_of(default=handler, ship=ship), queue.send("default", {}).task_id)
+    mended = app_of(default=lambda _, task: handler(_, task, commits=True), ship=ship)
+    assert not is_flagged(run_request(queue, mended, queue.retry(task.task_id).task_id))
+    with orm.Session(books) as session:
+        assert session.query(Credit).count() == 2
 
 
 DIES = """
@@ -329,8 +327,8 @@ def test_11_37_a_crash_keeps_the_mark_even_after_the_commit(queue, books, comman
     (command.folder / "dies.py").write_text(DIES)
     (task_id,) = command.send(line("a", payload={"url": str(books.url), "end": end}))
     ran = command.run("work", "--handler", "dies:handler", "--as", "firm", "--drain")
-    assert ran.code == 0, ran.err
-    assert is_flagged(queue, queue.task(task_id))
+    assert ran.code == 1, ran.err
+    assert is_flagged(queue.task(task_id))
 
 
 @only_sqlite

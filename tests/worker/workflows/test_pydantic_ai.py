@@ -427,7 +427,7 @@ def test_11_35_messages_can_go_to_a_call_or_the_error_says_how(shop, ai, way):
         await task.ask("boss", result.new_messages_json().decode())
 
     task = finished(shop, handler)
-    assert task.state == "done" if way == "run" else "pass them through task.once" in task.reason
+    assert task.state == "done" if way == "run" else "pass them through a named once" in task.reason
 
 
 @only_sqlite

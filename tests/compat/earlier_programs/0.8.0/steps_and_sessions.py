@@ -32,12 +32,6 @@ def set_price(order):
     return order.cents
 
 
-def save_price(order):
-    set_price(order)
-    with Session.begin() as other:
-        other.merge(order)
-
-
 def add_unless_there():
     with suppress(sa.exc.IntegrityError), Session.begin() as session:
         session.add(Order(id=1))
@@ -56,10 +50,6 @@ def handle(_payload, task):
     with Session() as session:
         task.once(set_price, session.get(Order, 1))
         session.commit()
-        task.once(set_price, session.get(Order, 2))  # A preview.
-        session.rollback()
-    with Session() as session:
-        task.once(save_price, session.get(Order, 3))
     task.once(add_unless_there)
     with Session() as session:
         session.get(Order, 4).cents = task.once(int, "7")
@@ -67,6 +57,8 @@ def handle(_payload, task):
             task.call("look-up", {}, max_attempts=1)
         session.commit()
     with Session() as session:
+        task.once(set_price, session.get(Order, 2))  # A preview, after the last wait.
+        session.rollback()
         task.once(lambda: session.add(Order(id=1)))
         try:
             session.commit()
@@ -80,5 +72,5 @@ with Session.begin() as first_session:
 queue = recovery.Queue.open(principal="shop")
 task_id = queue.send("orders", {}).task_id
 Worker(queue, app).run(drain=True)
-assert queue.task(task_id).result == [7, 0, 7, 7], queue.task(task_id).reason
+assert queue.task(task_id).result == [7, 0, 0, 7], queue.task(task_id).reason
 assert "outcome_unknown" not in {concern.kind for concern in queue.overview().attention}
