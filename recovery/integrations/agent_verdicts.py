@@ -11,8 +11,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import is_dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
 from types import GenericAlias
 from typing import Any, Final
+from uuid import UUID
 
 import sqlalchemy as sa
 from pydantic import BaseModel, TypeAdapter, ValidationError
@@ -25,6 +30,7 @@ from recovery.model.encoding.comparison import mapped_objects
 REJECTIONS: Final = (ModelRetry, ToolRetryError, ValidationError)
 UNTOUCHED: Final = {"is_untouched": True}
 """The stored verdict on an output that was accepted as it came. Each replay parses that from the model's response."""
+_DATA_TYPES: Final = (BaseModel, Enum, Decimal, UUID, PurePath, date, time, timedelta, tuple, set, frozenset)
 _ANY: Final[TypeAdapter[Any]] = TypeAdapter(Any)
 
 
@@ -52,7 +58,9 @@ class Verdict:
         """Return the verdict to store. Of an output that JSON would change, it has only a hash."""
         if self.rejection is not None:
             cause = self.rejection.__cause__ if isinstance(self.rejection, ToolRetryError) else self.rejection
-            return {"retry": cause.message if isinstance(cause, ModelRetry) else None}
+            if isinstance(cause, ModelRetry):
+                return {"retry": cause.message}
+            return {"retry": str(cause) if self._context.has_function else None}  # No replay calls the function again.
         if self._is_output(self._original):
             return UNTOUCHED
         with suppress(Exception):
@@ -90,10 +98,11 @@ class Verdict:
 
     def _types_for(self, stored: dict[str, Any]) -> Iterator[object]:
         yield self._context.output_type
-        yield type(self.output)
+        if not self._context.has_function:  # A replay does not have the function's result.
+            yield type(self.output)
         module, name = stored["model"]  # Nothing else says what an output function returns.
         model = getattr(sys.modules.get(module), name, None)
-        if _is_model(model):
+        if _is_data_type(model):
             yield GenericAlias(list, model) if stored["type"] == "list" else model
         yield Any
 
@@ -118,5 +127,5 @@ def _model_of(output: object) -> list[str]:
     return [kind.__module__, kind.__name__]
 
 
-def _is_model(kind: object) -> bool:
-    return isinstance(kind, type) and (issubclass(kind, BaseModel) or is_dataclass(kind))
+def _is_data_type(kind: object) -> bool:
+    return isinstance(kind, type) and (issubclass(kind, _DATA_TYPES) or is_dataclass(kind))

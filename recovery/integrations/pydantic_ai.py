@@ -18,6 +18,7 @@ from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.workflows.input_changes import Snapshot
+from recovery.model.workflows.once_arguments import closure_hash_in
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -80,10 +81,9 @@ OUTPUT_CHANGED: Final = (
     "one. Steps that are already stored used the first. Read and change the validator's data with current_steps().once."
 )
 OTHER_VERDICT: Final = "The validation of the agent's output has ended differently in a replay"
-VERDICT_REMEDY: Final = "The first result cannot be restored. Let validators read what can vary with task.once."
-OUTPUT_REPEATED: Final = (
-    "The output function {name} runs again in each replay. If it has a side effect, make it async, and put that effect "
-    "in current_steps().once."
+VERDICT_REMEDY: Final = (
+    "The first result cannot be restored. Let validators read what can vary with task.once. If a deploy has changed "
+    "the output's class, restore it and retry."
 )
 LABEL_BYTES_MAX: Final = 50
 """A step's name has room for two labels, a hash and three numbers."""
@@ -231,14 +231,38 @@ class _AgentRun:
         name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
         steps = handlers.current_steps().named(name)
         verdict = Verdict(output, output_context)
+        stored = _stored_steps().peek(name)
+        # Earlier releases ran an output function in each replay, and may have stored too little to skip it.
+        if output_context.has_function and (stored is None or closure_hash_in(stored.arguments) is not None):
+            return await self._output_once(name, verdict, validate)
         await verdict.decide(validate)
         if _stored_steps().number_of(name) is not None:
-            _stored_steps().skip_to(name)  # The validators may not have come as far as the steps that they once took.
-            first = json.loads(await steps.once(_mark, name))
+            first = await _stored_verdict(name)
             if verdict.differs_from(first):
                 return self._settle(name, verdict, first)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
             await steps._record(partial(_mark, name), _as_text(verdict.as_json()))
+        elif verdict.rejection:
+            self.notice_rejection()
+        if verdict.rejection:
+            raise verdict.rejection
+        return verdict.output
+
+    async def _output_once(self, name: str, verdict: Verdict, validate: Callable[[], Awaitable[Any]]) -> Any:
+        """Run an output function and store its verdict, or else repeat the stored one."""
+        steps = handlers.current_steps().named(name)._labelled("the agent's output function")
+        if _stored_steps().number_of(name) is not None:
+            return self._repeat(verdict, await _stored_verdict(name))
+        replay = steps._run.replay
+        deps = Snapshot({"deps": self.context.deps})
+        with replay.writes.enclosing_step():
+            await verdict.decide(validate)
+        if not (self.is_replaying and _stored_steps().names_ahead()):
+            stored = verdict.as_json()
+            if len(_as_text(_as_text(stored)).encode()) > replay.settings.json_bytes_max:
+                stored = {}
+            is_lost = deps.has_changed() or not ("output" in stored or "retry" in stored)
+            await steps._record(partial(_mark, name), _as_text(stored), has_lost_changes=is_lost)
         elif verdict.rejection:
             self.notice_rejection()
         if verdict.rejection:
@@ -253,6 +277,9 @@ class _AgentRun:
             warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
             return verdict.output
         warn_once(VERDICT_KEPT.format(name=self.agent_name))
+        return self._repeat(verdict, first)
+
+    def _repeat(self, verdict: Verdict, first: dict[str, Any]) -> Any:
         if first.get("retry") is not None:
             raise ModelRetry(first["retry"])
         outputs = verdict.restore(first)
@@ -446,9 +473,7 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         return result
 
     async def wrap_output_process(self, ctx: RunContext[Any], *, output_context: Any, output: Any, handler: Any) -> Any:
-        """Keep the first verdict on an output. Warn if an output function, which is not a step, runs again."""
-        if output_context.has_function and any(run.is_replaying for run in _current_run()):
-            warn_once(OUTPUT_REPEATED.format(name=output_context.function_name or f"of {self.name!r}"))
+        """Keep the first verdict on an output, and the result of an output function."""
         process = partial(
             super().wrap_output_process, ctx, output_context=output_context, output=output, handler=handler
         )
@@ -498,6 +523,15 @@ def _fail(summary: str, details: str) -> NoReturn:
 
 async def _mark(_name: str) -> None:
     """Do nothing. A step with this function only records that it was reached."""
+
+
+async def _stored_verdict(name: str) -> dict[str, Any]:
+    """Replay a verdict. The steps that the output function or the validators once took before it count as replayed."""
+    steps = handlers.current_steps()
+    with steps._run.replay.guarded():
+        _stored_steps().skip_to(name)
+    verdict: dict[str, Any] = json.loads(await steps.named(name).once(_mark, name))
+    return verdict
 
 
 def _stored_steps() -> StoredSteps:

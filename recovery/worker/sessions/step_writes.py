@@ -5,8 +5,8 @@ Sessions and transactions are referenced weakly, so that a forgotten session sti
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +21,8 @@ from recovery.worker.sessions.detached_objects import was_assigned_since
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
+ENCLOSING: Final = 0
+"""The number of a step that takes other steps, until it has returned and gets its own."""
 _watchers: Final[WeakKeyDictionary[Session, Callable[[], StepWrites | None]]] = WeakKeyDictionary()
 _sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
 
@@ -46,6 +48,7 @@ class StepWrites:
 
     def __init__(self) -> None:
         self._step: int | None = None
+        self._enclosing_count = 0
         self._watched: WeakSet[Session] = WeakSet()
         self._earlier: WeakKeyDictionary[Session, _Unflushed] = WeakKeyDictionary()
         """The handler's changes from before the running step, until they are flushed."""
@@ -64,6 +67,9 @@ class StepWrites:
 
     def begin_step(self, number: int) -> None:
         """Record that a step's function is about to run."""
+        if self._step is not None:
+            self.collect()
+            self._recent.clear()
         self._step = number
         with suppress(RuntimeError):  # Another of the handler's threads may be changing a session.
             for session in self._watched:
@@ -79,10 +85,30 @@ class StepWrites:
                 self._left.setdefault(transaction, set()).add(step)
 
     def end_step(self) -> None:
-        """Record that further changes are the handler's own."""
+        """Record that further changes are the handler's own, or those of the enclosing step."""
         self._step = None
         self._recent.clear()
         self._earlier.clear()
+        if self._enclosing_count:
+            self.begin_step(ENCLOSING)
+
+    @contextmanager
+    def enclosing_step(self) -> Iterator[None]:
+        """Surround a function that a replay skips, although it may take steps, such as an agent's output function."""
+        self._enclosing_count += 1
+        self.begin_step(ENCLOSING)
+        try:
+            yield
+        finally:
+            self.collect()
+            self._enclosing_count -= 1
+            self.end_step()
+
+    def number_enclosing_step(self, number: int) -> None:
+        """Give the changes of `enclosing_step` the number under which it is stored."""
+        for steps in self._left.values():
+            if ENCLOSING in steps:
+                steps.symmetric_difference_update({ENCLOSING, number})
 
     def uncommitted_steps(self) -> set[int]:
         """Return the steps that have left changes in a transaction that has not committed."""

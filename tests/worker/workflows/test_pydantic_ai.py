@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import date
 from types import SimpleNamespace
 from typing import Annotated
 
@@ -339,7 +340,7 @@ def test_11_35_attachments_tell_runs_apart(shop, ai):
 
 
 @only_sqlite
-def test_11_35_after_unusable_output_the_next_attempt_asks_again(shop, ai, caplog):
+def test_11_35_after_unusable_output_the_next_attempt_asks_again(shop, ai):
     def parse(text: str) -> int:
         if not text.isdigit():
             raise ai.library.ModelRetry("Give a number.")
@@ -353,7 +354,6 @@ def test_11_35_after_unusable_output_the_next_attempt_asks_again(shop, ai, caplo
         return number
 
     assert (finished(shop, handler).result, len(ai.events), shop.overview().attention) == (7, 4, ())
-    assert "output function parse runs again" in caplog.text
 
 
 @only_sqlite
@@ -835,6 +835,96 @@ def test_11_35_the_model_that_an_output_function_has_returned_is_restored(shop, 
         await task.sleep(1)
 
     assert (finished(shop, handler).state, outputs) == ("done", [expected] * 2)
+
+
+@pytest.mark.parametrize("takes_steps", [False, True])
+def test_11_35_an_output_function_runs_once(shop, ai, takes_steps):
+    booked = []
+
+    async def book(_text: str):
+        if takes_steps:
+            await current_steps().ask("boss", "Book it?")
+        booked.append("room")
+        return date(2027, 3, len(booked))
+
+    agent = answering(ai, str, output_type=ai.library.TextOutput(book))
+
+    async def handler(_, task):
+        day = (await agent.run("Go.")).output
+        await task.sleep(1)
+        await task.sleep(1)
+        return day.day
+
+    assert (finished(shop, handler).result, booked, shop.overview().attention) == (1, ["room"], ())
+
+
+@only_sqlite
+@pytest.mark.parametrize("fault", ["object", "too large", "deps", "uncommitted", "locked"])
+def test_11_35_an_output_function_that_a_replay_cannot_skip_fails_until_it_is_mended(
+    open_queue, engine, tmp_path, ai, fault
+):
+    shop = open_queue(principal="firm", json_bytes_max=4_096)
+    books = engine if fault == "locked" else sa.create_engine(f"sqlite:///{tmp_path}/books.db", poolclass=sa.NullPool)
+    with books.begin() as connection:
+        connection.execute(sa.text("CREATE TABLE rooms (number integer)"))
+    faults = [fault]
+    booked = []
+
+    async def book(context, _text: str):
+        session, cart = context.deps
+        booked.append("room")
+        session.execute(sa.text("INSERT INTO rooms VALUES (7)" if fault in ("uncommitted", "locked") else "SELECT 1"))
+        if not faults:
+            session.commit()
+        cart.extend(["room"] * (faults == ["deps"]))
+        return {"object": object(), "too large": "7" * 5_000}.get(fault, 7) if faults else 7
+
+    book.__annotations__["context"] = ai.library.RunContext
+    agent = answering(ai, str, output_type=ai.library.TextOutput(book))
+
+    async def handler(_, task):
+        with Session(books) as session:
+            room = (await agent.run("Go.", deps=(session, []))).output
+            await task.sleep(1)
+        return room
+
+    task = finished(shop, handler)
+    assert ("Mend the code first" in task.reason, booked) == (True, ["room"])
+    faults.clear()
+    task = run_request(shop, app_of(handler), shop.retry(task.task_id).task_id)
+    assert (task.result, booked, len(ai.events)) == (7, ["room"] * 2, 1)
+
+
+@only_sqlite
+def test_11_35_the_messages_of_a_stream_can_pass_through_once(shop, ai):
+    async def handler(_, task):
+        async with ai.agent().run_stream("Go.") as streamed:
+            await streamed.get_output()
+        await task.once(lambda: streamed.all_messages_json().decode())
+        await task.sleep(1)
+
+    assert finished(shop, handler).state == "done"
+
+
+@only_sqlite
+def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai):
+    agent = with_tools(ai, ai.agent(("add", {}), ("mail", {}), ("approve", {})))
+    faults = ["tea"]
+
+    @agent.tool
+    def add(context: ai.library.RunContext) -> str:
+        ai.events.append("add")
+        context.deps.extend(faults)
+        return "added"
+
+    async def handler(_, task):
+        return (await agent.run("Go.", deps=[])).output
+
+    task = finished(shop, handler)
+    assert ("the tool 'add', changed" in task.reason, shop.questions()) == (True, [])
+    faults.clear()
+    task = run_request(shop, app_of(handler), shop.retry(task.task_id).task_id, answers={"boss": "yes"})
+    assert (task.result, ai.events.count("add"), ai.events.count("mail")) == ("Done.", 2, 1)
 
 
 @pytest.mark.slow
