@@ -16,7 +16,7 @@ from starlette.types import Message as Received
 from recovery.errors import InvalidEnvelope
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.model.encoding.parsing import parsed_json
-from recovery.model.messages import Access, Claim, Envelope, GeneratedId, Message, generated_id
+from recovery.model.messages import EXTENDABLE_ATTEMPTS, Access, Claim, Envelope, GeneratedId, Message, generated_id
 from recovery.model.validation import is_text_key
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -29,7 +29,9 @@ BYTES_PER_SECOND_MIN: Final = 256 * 1024
 TOO_SLOW: Final = "The body must arrive within {seconds:.0f} seconds, plus one for every {kib} KiB."
 STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 READ_AHEAD_SECONDS: Final = 5.0
-FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
+FOLLOWING_FIELDS: Final = frozenset(
+    {"extends_attempts", *(field.name for field in fields(Message))} - {"to", "message_id"}
+)
 """The fields, besides `to`, that a follow-up message of a task may have."""
 SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops"}
 
@@ -142,6 +144,8 @@ def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[s
     check_names(rest, allowed)
     if rest.get("reply_to") not in (None, access.name):
         raise Problem(403, "The reply can go to the sender, or to nobody (null).", "reply_to")
+    if rest.pop("extends_attempts", False) is True:
+        rest["max_attempts"] = EXTENDABLE_ATTEMPTS
     return rest
 
 

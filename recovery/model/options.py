@@ -13,7 +13,7 @@ from recovery.model.encoding.details import encoded_details
 from recovery.model.encoding.encrypted import HASHES_MAX, checked_hashes
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
-from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
+from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber, ExtendableAttempts
 from recovery.model.tenants import TENANT_OR_NONE
 from recovery.model.traces import TRACEPARENT
 from recovery.model.validation import DURATION_OF, TIME_MAX, checked_int
@@ -21,6 +21,8 @@ from recovery.model.validation import DURATION_OF, TIME_MAX, checked_int
 EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
 ATTEMPTS_MAX: Final = 10
+EXTENDED_ATTEMPTS: Final = 10
+"""With the default backoff, this many attempts take at least eight hours."""
 ATTEMPTS_LIMIT: Final = 1_000_000
 """The upper bound for the `attempts_max` setting."""
 PRIORITY_MAX: Final = 9
@@ -63,8 +65,8 @@ class Options:
     max_attempts: int = option(
         int(DEFAULT_MAX_ATTEMPTS),
         integer(1, ATTEMPTS_LIMIT),
-        "The maximum number of attempts. Defaults to the task function's value, or 3. Limited by the setting "
-        "`attempts_max` (by default 10).",
+        "The maximum number of attempts. Defaults to the value that the task function names, or 3. Limited by the "
+        "setting `attempts_max` (by default 10).",
         is_shown=False,
     )
     delay: float = option(
@@ -170,8 +172,8 @@ def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
     return {**cleared, **options}
 
 
-def _checked_attempts(value: object, attempts_max: int) -> Any:
-    if type(value) is DefaultNumber:
+def _checked_attempts(value: Any, attempts_max: int) -> Any:
+    if type(value) in (DefaultNumber, ExtendableAttempts):
         return int(value)
     if type(value) is int and value > attempts_max:
         remedy = "The setting attempts_max, or --attempts-max, raises that limit."

@@ -117,6 +117,7 @@ def checked_schedule(
                 field=option,
             )
     checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None, payload_hashes=None)
+    checked.max_attempts = checked.unextended_attempts()  # A schedule skips its times while its last task is open.
     if checked.inherits_tenant:
         checked.tenant = None
     times.next_after(time.time())

@@ -10,6 +10,7 @@ from recovery.app.application import FunctionRoutes, Route, task_functions
 from recovery.errors import Misconfigured
 from recovery.model.durations import span
 from recovery.model.intervals import Interval
+from recovery.model.messages import ExtendableAttempts
 from recovery.model.options import EXPIRES_IN
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -37,10 +38,12 @@ def check_idle_options(routes: Sequence[Route | FunctionRoutes]) -> None:
 
 
 def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
-    """Log a warning for each task function whose tasks would expire before all their retries could run."""
+    """Log a warning for each task function whose tasks would expire before the `max_attempts` that it names."""
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
     for route, function in task_functions(routes):
+        if type(function.max_attempts) is ExtendableAttempts:
+            continue
         backoff = route.backoff or default
         if backoff == DEFAULT_BACKOFF and isinstance(route.cron, Interval) and not route.overlap:
             backoff = replace(backoff, cap=min(backoff.cap, route.cron.seconds))

@@ -179,3 +179,17 @@ def test_6_11_a_client_follows_an_upgrade_and_a_rollback_of_the_service(old, que
         flow_id = queue.send(flow.message({"z": 1, "a": 2})).task_id
         Worker(stepper, app).run(drain=True)
         assert queue.task(flow_id).result == WITHOUT_DETAILS
+
+
+@only_sqlite
+def test_4_19_the_last_release_honours_ten_attempts_and_its_service_is_sent_three(old, queue, shop, monkeypatch):
+    message = shop["scan"].using(message_id="m").message(b"a")
+    task_id = queue.send(message).task_id
+    assert run_old(old, "queue.send(scan.using(message_id='m').message(b'a')).duplicate")
+    assert run_old(old, "[outcome.state for outcome in run_claimable(queue, app)]") == ["done"]
+    assert queue.task(task_id).max_attempts == 10
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("shop", sends_to=["default"]))
+    service = Api(old)
+    with Queue.open(service.url) as sender:
+        assert sender.send(message).duplicate
+        assert queue.task(sender.send(shop["scan"].message(b"b")).task_id).max_attempts == 3

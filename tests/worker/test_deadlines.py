@@ -22,7 +22,8 @@ def decline():
         ({"max_attempts": 8, "backoff": DAY, "expires_in": 8 * DAY}, False),
         ({"max_attempts": 1_000_000, "backoff": Backoff(1, 2, 60)}, True),
         ({"max_attempts": 1, "expires_in": 1}, False),
-        ({"expires_in": 30}, True),
+        ({"expires_in": 30}, False),
+        ({"max_attempts": 3, "expires_in": 30}, True),
     ],
 )
 def test_4_19_a_worker_warns_once_if_the_attempts_cannot_fit(caplog, options, warns):

@@ -110,6 +110,12 @@ async def list_claimable(
     return JsonResponse(await context.long_poll(poll, watch, wait, service.read_polls) or [])
 
 
+@routes.add("GET", "/queues/{queue}/left-by-drain", {200: ("The ids of the tasks.", list_of(STRING))})
+def list_left_by_drain(context: Context, queues: Annotated[list[str], worked_queues()]) -> Response:
+    """List the tasks that keep failing, and that a draining worker leaves open. Empty while it has others to await."""
+    return JsonResponse(context.queue.runtime.left_by_drain(queues))
+
+
 BACKLOG: Final = Field({"type": ["integer", "null"]}).described(
     "How many tasks may wait. null removes this limit. If it is the only field, the other limits are kept."
 )

@@ -43,6 +43,8 @@ KIND_BY_NOTE: Final[dict[str, str]] = {
 }
 COLLECTS_SECONDS: Final = WEEK_SECONDS
 """How long after its last delivery a recipient is still expected to collect its replies."""
+KEEPS_FAILING_ATTEMPTS: Final = 3
+"""After this many failed attempts, a task is reported even if its function's other tasks succeed."""
 Subject = tuple[str, str | None]
 """A pair of a queue name and a task function name. The function name is None for tasks without a function."""
 
@@ -205,9 +207,14 @@ class ConcernSql(Sql):
         counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
         return {(queue, function): count for queue, function, count in counts}
 
-    def retries(self, left_out: Collection[Subject]) -> Affected | None:
-        """Return the tasks that are waiting for an automatic retry, except those of some functions."""
-        return self._grouped(states.RETRYING, self._has_returned & self._is_wanted & self._is_not_among(left_out))
+    def retries(self, held: Collection[Subject], rarely_failing: Collection[Subject]) -> Affected | None:
+        """Return the tasks that are waiting for an automatic retry, except those of the `held` functions.
+
+        Of the `rarely_failing` functions, return only the tasks that keep failing.
+        """
+        is_notable = self._is_not_among(rarely_failing) | (self.tables.tasks.c.attempts >= KEEPS_FAILING_ATTEMPTS)
+        is_wanted = self._has_returned & self._is_wanted & self._is_not_among(held)
+        return self._grouped(states.RETRYING, is_wanted & is_notable)
 
     def behind_retries(self, *, only: Subject | None = None, left_out: Collection[Subject] = ()) -> int:
         """Count the tasks that are blocked because an earlier task with the same key keeps failing."""

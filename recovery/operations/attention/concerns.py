@@ -175,9 +175,9 @@ def _failures(facts: ConcernSql, held: Collection[Subject] = ()) -> Iterator[Con
         if tasks := facts.recent_failures(state):
             yield wording.failures(state, tasks)
     # Omit the retries of the paused functions in `held`, because the pause is reported separately.
-    left_out = {*held, *_with_few_retries(facts)}
-    if tasks := facts.retries(left_out):
-        behind = facts.behind_retries(left_out=left_out)
+    rarely_failing = set(_with_few_retries(facts))
+    if tasks := facts.retries(held, rarely_failing):
+        behind = facts.behind_retries(left_out={*held, *rarely_failing})
         yield wording.failures(states.RETRYING, tasks, behind if behind >= BEHIND_TASKS_MIN else 0)
     if any((counts := facts.old_failure_counts()).values()):
         yield wording.unsettled(counts)

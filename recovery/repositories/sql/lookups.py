@@ -14,12 +14,13 @@ from recovery.model import states
 from recovery.model.encoding import canonical
 from recovery.model.encoding.canonical import retry_id
 from recovery.model.excerpts import wants_excerpts
-from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
+from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
-from recovery.repositories.sql.common import Sql, among_parameter, is_among
+from recovery.repositories.sql.common import Sql, among_parameter, by_number, is_among
 from recovery.repositories.sql.queries import any_open, as_task, details_column, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import in_state, is_parked, is_running
 
 
 class LookupSql(Sql):
@@ -73,14 +74,36 @@ class LookupSql(Sql):
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
+    def left_by_drain(self, queues: Sequence[str]) -> list[str]:
+        """Return the ids of the tasks that a drain of these queues leaves open, or none if it has to go on.
+
+        It does not wait for extended attempts (clause 4.19), nor for the callers that wait for those. A blocked task
+        needs no check, because it waits behind one of the others.
+        """
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        is_in_queues = tasks.c.queue.in_(checked_names(queues, "queues"))
+        is_pending = in_state(tasks, states.PENDING)
+        is_extended = tasks.c.has_default_attempts.is_(None) & (tasks.c.attempts >= int(DEFAULT_MAX_ATTEMPTS))
+        awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_extended, is_running(tasks)))
+        if self.execute(sa.select(sa.or_(*awaited))).scalar():
+            return []
+        left = sa.select(tasks.c.number, tasks.c.caller).where(is_pending, is_extended).cte(recursive=True)
+        left = left.union(sa.select(tasks.c.number, tasks.c.caller).where(tasks.c.number == left.c.caller))
+        ids = sa.select(by_number(inbox.c.task_id, inbox, tasks), tasks.c.number.in_(sa.select(left.c.number)))
+        is_suspended = is_parked(tasks) & in_state(tasks, states.SUSPENDED)
+        open_ids = sa.union_all(*(ids.where(is_in_queues, each) for each in (is_pending, is_suspended)))
+        rows: Any = self.execute(open_ids).all()
+        return [task_id for task_id, _ in rows] if all(is_left for _, is_left in rows) else []
+
     def running_ids(self, task_ids: Sequence[str]) -> set[str]:
         """Return the subset of `task_ids` whose tasks are running, and are not past their deadline."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         is_live = (tasks.c.state == states.RUNNING) & (tasks.c.deadline > NOW_ONCE)
-        is_running = sa.select(is_live).where(tasks.c.number == inbox.c.number).scalar_subquery()
+        is_live_task = sa.select(is_live).where(tasks.c.number == inbox.c.number).scalar_subquery()
         is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
-        running = sa.select(inbox.c.task_id).where(is_named, is_running)
+        running = sa.select(inbox.c.task_id).where(is_named, is_live_task)
         return set(self.execute(running, **among_parameter("task_ids", task_ids)).scalars())
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:

@@ -69,8 +69,8 @@ def test_4_19_a_queue_has_any_number_of_functions(queue, app):
     run_claimable(queue, app)
     assert [(task.function, task.result, task.max_attempts) for task in sent(queue)] == [
         ("export", "7.csv", 5),
-        ("greet", "hello Ann", 3),
-        ("f99", 99, 3),
+        ("greet", "hello Ann", 10),
+        ("f99", 99, 10),
         ("export", "8.pdf", 5),
     ]
 

@@ -997,7 +997,7 @@ def test_4_46_tasks_that_always_fail_do_end(queue, way):
         if outcome.state in ("failed", "expired") and not queue.has_open():
             worker.stop()
 
-    send_each(queue, doubling(way, [], lambda numbers: 1 / 0, batch=8), range(8))
+    send_each(queue, doubling(way, [], lambda numbers: 1 / 0, batch=8, max_attempts=3), range(8))
     worker = Worker(queue, way.app, report=report)
     worker.run()
     assert (column(queue, "state"), column(queue, "attempts")) == (["failed"] * 8, [3] * 8)

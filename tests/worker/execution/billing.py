@@ -68,7 +68,8 @@ class Billing:
         self.app = App()
         backoff = Backoff(15, 4, 3600)
         if kind == "function":
-            self.app.task(lambda claim, is_bad: self.bill(claim), name="bill", claim=True, backoff=backoff)
+            options = {"name": "bill", "claim": True, "backoff": backoff, "max_attempts": 3}
+            self.app.task(lambda claim, is_bad: self.bill(claim), **options)
             self.app.queue("default", slots=slots)
         else:
             self.app.handler("default", backoff=backoff, slots=slots)(lambda payload, claim: self.bill(claim))

@@ -42,7 +42,7 @@ def failures_of(app):
 def test_4_16_retry_uses_an_attempt_and_sets_the_wait(shop, way, clock, capsys):
     failures = failures_of(way.app)
 
-    @way.task(permanent=Exception)
+    @way.task(permanent=Exception, max_attempts=3)
     def call():
         try:
             raise ConnectionError("no answer")

@@ -69,7 +69,7 @@ def test_8_18_a_batch_does_not_hide_the_failed_attempts_of_a_small_function(outa
 
 def test_8_18_the_last_attempt_counts_too_and_an_expiry_does_not(shop, clock):
     app = App()
-    charge = app.task(lambda: 1 / 0, name="charge", backoff=0)
+    charge = app.task(lambda: 1 / 0, name="charge", backoff=0, max_attempts=3)
     shop.send_all([charge.message(), charge.using(deadline=1).message()])
     run_claimable(shop, app)
     (stats,) = shop.workload().functions

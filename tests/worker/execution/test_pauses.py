@@ -122,7 +122,7 @@ def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
 @only_sqlite
 def test_4_17_a_task_with_attempts_to_spare_is_the_trial_before_one_without(shop, start):
     app = App()
-    charge = app.task(lambda: 1 / 0, name="charge", backoff=10)
+    charge = app.task(lambda: 1 / 0, name="charge", backoff=10, max_attempts=3)
     first = shop.send(charge.message()).task_id
     fleet = start(app)
     fleet.live(12, tick_seconds=1)

@@ -17,7 +17,7 @@ from recovery.model import states
 from recovery.model.carrying import decoded_values
 from recovery.model.encoding import canonical
 from recovery.model.inputs.new_messages import HOOK_PREFIX, NewMessage, message_from
-from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, function_of
+from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, ExtendableAttempts, function_of
 from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import CANCEL, HOOK, RESOLVE, RETRY, JournalEntrySql
 from recovery.repositories.sql.excerpts import or_excerpt
@@ -148,4 +148,7 @@ class AbandonedSql(Sql):
         inherited["title"] = row.title or f"Hook for task {short_id(row.task_id)}"
         task_id = canonical.task_id(row.sender, message_id)
         message = replace(message, message_id=message_id, task_id=task_id, **inherited)
-        return replace(message, max_attempts=hook.max_attempts, has_default_attempts=False)
+        message = replace(message, max_attempts=int(hook.max_attempts), has_default_attempts=False)
+        if type(hook.max_attempts) is ExtendableAttempts:
+            message.extend_attempts(self.settings.attempts_max)
+        return message
