@@ -15,7 +15,7 @@ HOLD_SECONDS_MAX: Final = 3_600.0
 
 
 class Unchanged(Enum):
-    """Marks that `Queue.limit` was called without a backlog limit. None would remove the limit."""
+    """Marks that `Queue.limit` was called without a limit, which then stays. None would remove it."""
 
     UNCHANGED = "unchanged"
 

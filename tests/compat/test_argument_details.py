@@ -193,3 +193,16 @@ def test_4_19_the_last_release_honours_ten_attempts_and_its_service_is_sent_thre
     with Queue.open(service.url) as sender:
         assert sender.send(message).duplicate
         assert queue.task(sender.send(shop["scan"].message(b"b")).task_id).max_attempts == 3
+
+
+@only_sqlite
+def test_17_1_limits_add_up_and_keep_a_pause_beside_the_last_release(old, queue, monkeypatch):
+    queue.send("default", {}, tenant="a")
+    queue.pause("default", tenant="a")
+    assert run_old(old, "queue.claim('w')") is None
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("root", operates=True))
+    with Queue.open(Api(old).url) as operator:
+        operator.limit("default", rate="9/hour", running=1)
+        operator.limit("default", running=None, backlog=5)
+    assert str(queue.queues()[0].limit) == "9/hour, 10000 at a time for each tenant, a backlog of 5"
+    assert queue.claim("w") is None

@@ -78,7 +78,7 @@ def test_17_9_the_backlog_limit_and_the_other_limits_keep_each_other(shop):
     shop.limit("mail", rate="1/second", backlog=5)
     shop.limit("mail", backlog=7)
     assert limit_of(shop) == QueueLimit(rate="1/second", backlog=7)
-    shop.limit("mail", running=2)
+    shop.limit("mail", rate=None, running=2)
     assert str(limit_of(shop)) == "2 at a time, a backlog of 7"
     shop.limit("mail", backlog=None)
     assert limit_of(shop) == QueueLimit(running=2)

@@ -43,9 +43,7 @@ Totals = Annotated[
         help=f"Count ended tasks and replies.  [default: with --json, or below {LARGE_TASKS:,} tasks]",
     ),
 ]
-OneTenant = Annotated[
-    str | None, typer.Option("--tenant", metavar="NAME", help="Only this tenant. The queue needs --per-tenant.")
-]
+OneTenant = Annotated[str | None, typer.Option("--tenant", metavar="NAME", help="Only this tenant.")]
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
 

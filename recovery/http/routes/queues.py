@@ -11,7 +11,6 @@ from starlette.responses import Response
 
 from recovery.http.context import Context
 from recovery.http.fields import (
-    FLAG,
     Field,
     Parameter,
     flag_in_query,
@@ -28,13 +27,13 @@ from recovery.http.requests import (
 )
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
-    INTEGER,
     KEY,
     STRING,
     list_of,
     schema_of,
 )
 from recovery.http.service import check_may_work
+from recovery.model.inputs.new_limits import NewLimits
 from recovery.model.messages import (
     Claim,
     QueueStatus,
@@ -116,29 +115,48 @@ def list_left_by_drain(context: Context, queues: Annotated[list[str], worked_que
     return JsonResponse(context.queue.runtime.left_by_drain(queues))
 
 
-BACKLOG: Final = Field({"type": ["integer", "null"]}).described(
-    "How many tasks may wait. null removes this limit. If it is the only field, the other limits are kept."
-)
-
-
 def _read_queue_to_limit(queue: str, _: str, context: Context) -> str:
     if not context.access.operates:
         raise Problem(403, "Only an operator may limit a queue. Use a token created with --operate.")
     return queue
 
 
+LIMITED_QUEUE: Final = in_path("queue", "The name of the queue.", _read_queue_to_limit)
+COUNT: Final = Field({"type": ["integer", "null"]})
+RATE: Final = Field({"type": ["string", "null"]}).described("How many tasks may start, such as `600/minute`.")
+RUNNING: Final = COUNT.described("How many tasks may run at a time.")
+FAIR: Final = Field({"type": ["boolean", "null"]}).described("true: keys take turns, and so share the queue fairly.")
+PER_TENANT: Final = COUNT.described("How many tasks of one tenant may run at a time. Tenants take turns.")
+BACKLOG: Final = COUNT.described("How many tasks may wait. null removes this limit.")
+
+
+@routes.add("PATCH", "/limits/{queue}", {204: ("The limits are stored.", None)}, is_strict=True)
+def change_limits(
+    context: Context,
+    queue: Annotated[str, LIMITED_QUEUE],
+    rate: Annotated[str | Unchanged | None, RATE] = UNCHANGED,
+    running: Annotated[int | Unchanged | None, RUNNING] = UNCHANGED,
+    fair: Annotated[bool | Unchanged | None, FAIR] = UNCHANGED,
+    per_tenant: Annotated[int | Unchanged | None, PER_TENANT] = UNCHANGED,
+    backlog: Annotated[int | Unchanged | None, BACKLOG] = UNCHANGED,
+) -> Response:
+    """Change the limits of a queue, which apply across all workers. One that you omit stays, and null removes it."""
+    if any(value is not UNCHANGED for value in (rate, running, fair, per_tenant, backlog)):
+        context.queue.limit(queue, rate=rate, running=running, fair=fair, per_tenant=per_tenant, backlog=backlog)
+    return Response(status_code=204)
+
+
 @routes.add("PUT", "/limits/{queue}", {204: ("The limits are stored.", None)}, is_strict=True)
 def limit(
     context: Context,
-    queue: Annotated[str, in_path("queue", "The name of the queue.", _read_queue_to_limit)],
-    rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
-    running: Annotated[int | None, Field(INTEGER).described("How many tasks may run at a time.")] = None,
-    fair: Annotated[bool, FLAG.described("true: share the queue fairly among keys, so that they take turns.")] = False,
-    per_tenant: Annotated[
-        int | None, Field(INTEGER).described("How many tasks of one tenant may run at a time. Tenants take turns.")
-    ] = None,
+    queue: Annotated[str, LIMITED_QUEUE],
+    rate: Annotated[str | None, RATE] = None,
+    running: Annotated[int | None, RUNNING] = None,
+    fair: Annotated[bool | None, FAIR] = None,
+    per_tenant: Annotated[int | None, PER_TENANT] = None,
     backlog: Annotated[int | Unchanged | None, BACKLOG] = UNCHANGED,
 ) -> Response:
-    """Set the limits of a queue, which apply across all workers. An empty object removes all but `backlog`."""
-    context.queue.limit(queue, rate=rate, running=running, fair=fair, per_tenant=per_tenant, backlog=backlog)
+    """Replace the limits of a queue. An omitted `backlog` stays. If that is the only limit, the others stay."""
+    limits = NewLimits(rate=rate, running=running, fair=fair, per_tenant=per_tenant, backlog=backlog)
+    context.queue.limit(queue, **limits.replacement())
     return Response(status_code=204)

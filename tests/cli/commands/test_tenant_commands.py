@@ -39,9 +39,8 @@ def test_17_12_the_printed_command_unpauses_the_tenant(queue, command):
 
 
 def test_17_12_mistakes_pause_nothing(queue, command):
-    for arguments, words in ((("sync", "--tenant", ""), "leave it out"), (("mail", "--tenant", "b"), "--per-tenant")):
-        refused = command.run("pause", *arguments)
-        assert (bool(refused.code), words in refused.err) == (True, True)
+    refused = command.run("pause", "sync", "--tenant", "")
+    assert (bool(refused.code), "leave it out" in refused.err) == (True, True)
     assert paused(queue) == (None, [])
     assert "Check its spelling" in command.run("pause", "sync", "--tenant", "B").err
 
@@ -88,7 +87,6 @@ def test_17_12_the_page_pauses_and_unpauses_a_tenant(queue, database_url):
         assert paused(queue) == (None, [])
 
 
-def test_17_12_a_limit_that_ends_pauses_names_them(queue, command):
+def test_17_12_removing_the_limits_keeps_a_pause_and_names_it(queue, command):
     queue.pause("sync", tenant="b")
-    assert "has ended" not in command.run("limit", "sync", "--per-tenant", "2").err
-    assert "the pause of the tenant 'b' has ended" in command.run("limit", "sync", "--rate", "1/s").err
+    assert "The tenant 'b' is paused" in command.run("limit", "sync", "--remove").out

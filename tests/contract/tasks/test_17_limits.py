@@ -30,12 +30,15 @@ def claims(queue, *queues):
     return queue.claim_batch("w", 100, queues or ["default"])
 
 
-def test_17_1_a_call_replaces_all_limits(queue):
+def test_17_1_limits_add_up(queue):
     send(queue, 5)
     queue.limit("default", rate="1/day", running=1, fair=True)
     assert queue.queues()[0].limit == QueueLimit("1/day", 1, True)
     assert len(claims(queue)) == 1
-    queue.limit("default", running=3)
+    queue.limit("default", running=3, per_tenant=2)
+    assert (str(queue.queues()[0].limit), claims(queue)) == ("1/day, 3 at a time, 2 at a time for each tenant", [])
+    queue.limit("default", rate=None, per_tenant=None)
+    assert queue.queues()[0].limit == QueueLimit(None, 3, True)
     assert len(claims(queue)) == 2
     queue.limit("default")
     assert (queue.queues()[0].limit, len(claims(queue))) == (None, 2)
@@ -283,8 +286,11 @@ def test_17_1_the_command_sets_shows_and_removes_limits(command):
     assert (
         command.run("limit", "mail", "--rate", "9/hour", "--fair").out == "Limits of 'mail': 9/hour, keys take turns.\n"
     )
-    changed = command.run("limit", "mail", "--running", 2)
-    assert (changed.out, changed.err) == ("Limits of 'mail': 2 at a time.\n", "Before: 9/hour, keys take turns\n")
+    assert command.run("limit", "mail", "--no-fair", "--per-tenant", 4).out.count("9/hour, 4 at a time for each") == 1
+    changed = command.run("limit", "mail", "--running", 2, "--no-rate", "--no-per-tenant")
+    assert changed.out == "Limits of 'mail': 2 at a time.\n"
+    assert changed.err == "Before: 9/hour, 4 at a time for each tenant\n"
+    assert "not both" in command.run("limit", "mail", "--running", 1, "--no-running").err
     assert changed.out in command.run("status").out
     for wrong in (["mail", "--rate", "0/minute"], ["--running", 1], ["mail", "--remove", "--fair"]):
         assert command.run("limit", *wrong).code == 2

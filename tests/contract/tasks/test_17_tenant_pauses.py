@@ -85,19 +85,38 @@ def test_17_12_only_leaving_out_the_tenant_means_the_whole_queue(queue, unchange
     assert refusal.value.field == "tenant"
 
 
-def test_17_12_a_pause_needs_the_limit(queue, unchanged):
+def test_17_12_a_pause_needs_no_limit_and_leaves_none(queue, unchanged):
     with unchanged():
-        with pytest.raises(Misconfigured, match="per_tenant"):
-            queue.pause("sms", tenant="a")
-        assert not queue.unpause("sms", tenant="a")
-
-
-def test_17_12_pauses_last_as_long_as_the_limit(queue, engine):
-    queue.pause("default", tenant="a")
-    queue.limit("default", per_tenant=3, running=9)
-    queue.limit("default", backlog=9)
-    assert pauses(queue) == {"a": None}
+        assert not queue.unpause("default", tenant="a")
+    queue.limit("default")
+    send(queue, "abc")
+    for tenant in "ab":
+        queue.pause("default", tenant=tenant)
     queue.limit("default", running=9)
+    assert (queue.queues()[0].limit.per_tenant, run_one_by_one(queue)) == (10_000, "c")
+    queue.unpause("default", tenant="a")
+    assert run_one_by_one(queue) == "a"
+    queue.unpause("default", tenant="b")
+    assert (str(queue.queues()[0].limit), run_one_by_one(queue)) == ("9 at a time", "b")
+
+
+@pytest.mark.parametrize("limits", [{}, {"rate": "9/s"}, {"per_tenant": None}, {"per_tenant": 10_000}], ids=str)
+def test_17_12_only_unpause_ends_an_operators_pause(queue, limits):
+    send(queue, "a")
+    queue.pause("default", tenant="a")
+    queue.limit("default", **limits)
+    assert (pauses(queue), claim_all(queue)) == ({"a": None}, [])
+    queue.unpause("default", tenant="a")
+    limit = queue.queues()[0].limit
+    assert (limit and limit.per_tenant) == limits.get("per_tenant", 2 if limits else None)
+
+
+def test_17_12_a_handlers_pause_lasts_as_long_as_the_limit(queue, engine):
+    send(queue, "a")
+    run_raising(queue, Later(30, whole_tenant=True))
+    queue.limit("default", per_tenant=3, running=9)
+    assert list(pauses(queue)) == ["a"]
+    queue.limit("default", per_tenant=None)
     with engine.begin() as connection:
         assert connection.scalar(sa.text("SELECT count(*) FROM task_tenant_pauses")) == 0
         connection.execute(sa.text("INSERT INTO task_tenant_pauses (queue, tenant) VALUES ('default', 'left')"))
@@ -341,3 +360,18 @@ def test_17_13_the_overview_lists_the_tenants_with_the_most_waiting_tasks(queue,
     )
     assert overview.count_other_paused(overview.queues[0]) == 2
     assert queue.overview(sender="shop").tenants == ()
+
+
+def test_17_1_patch_adds_limits_and_put_replaces_them_but_neither_ends_a_pause(queue, api):  # noqa: F811
+    operator = queue.create_token("root", operates=True)
+
+    def after(method, **limits):
+        assert api.call(method, "/v1/limits/default", limits, operator)[0] == 204
+        return str(queue.queues()[0].limit)
+
+    queue.pause("default", tenant="a")
+    assert after("PATCH", rate="9/hour") == after("PATCH") == "9/hour, 2 at a time for each tenant"
+    assert after("PATCH", rate=None, running=5) == "5 at a time, 2 at a time for each tenant"
+    assert after("PUT", backlog=7) == "5 at a time, 2 at a time for each tenant, a backlog of 7"
+    assert after("PUT", rate="9/hour") == "9/hour, 10000 at a time for each tenant, a backlog of 7"
+    assert pauses(queue) == {"a": None}

@@ -174,13 +174,13 @@ def test_17_10_the_repositories_take_turns_too(queue, plain_engine):
         assert letters(TaskRepository(connection, queue.settings).claim_batch("w", 9)) == "-aba"
 
 
-def test_17_10_the_limit_is_replaced_with_the_others_and_implies_fair(queue):
+def test_17_10_the_limit_stays_until_it_is_removed_and_implies_fair(queue):
     assert queue.queues()[0].limit == QueueLimit(fair=True, per_tenant=2)
     assert str(queue.queues()[0].limit) == "2 at a time for each tenant"
     send(queue, "aaaab")
     queue.limit("default", backlog=9)
     assert queue.queues()[0].limit.per_tenant == 2
-    queue.limit("default", running=4)
+    queue.limit("default", running=4, per_tenant=None)
     assert letters(claim_all(queue)) == "aaaa"
 
 

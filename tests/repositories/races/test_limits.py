@@ -112,3 +112,17 @@ def test_17_12_a_handlers_pause_and_its_free_place_appear_together(queue, other,
 
         assert rival.at_once(release, lambda: other.claim("b")) == (None, None)
         clock.advance(1)
+
+
+@pytest.mark.parametrize("rounds", ROUNDS)
+def test_17_1_concurrent_calls_add_up(queue, other, race, rounds):
+    for number in range(rounds):
+        name = f"q{number}"
+        race(lambda methods, name=name: methods.limit(name, running=2), lambda name=name: other.limit(name, rate="1/s"))
+    assert {(status.limit.running, status.limit.rate) for status in queue.queues()} == {(2, "1/second")}
+
+
+def test_17_12_a_limit_keeps_the_pause_that_it_has_waited_for(queue, other, race):
+    race(lambda methods: methods.pause("default", tenant="a"), lambda: other.limit("default"))
+    queue.send("default", {}, tenant="a")
+    assert queue.claim("w") is None
