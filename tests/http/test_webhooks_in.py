@@ -305,6 +305,22 @@ def test_14_13_only_new_deliveries_use_a_webhooks_rate(api, queue, clock):
 
 
 @on_sqlite
+def test_14_1_replace_drops_only_the_options_that_it_is_told_to(command):
+    create = ("webhook", "create", "pulls", "--kind", "github", "--to", "review", "--json")
+    command.run(*create, "--replace", "--event", "push", "--budget-usd", "5", "--rate", "6/hour")
+    before = command.run("webhook", "list", "--json").out
+    again = (*create, "--replace", "--rate", "7/hour")
+    refused = command.run(*again)
+    advice = " ".join(refused.err.split()).partition("or add: ")[2].split()
+    assert (refused.code, advice) == (2, ["--without", "budget-usd", "--without", "event"])
+    for wrong in (advice[:2], [*advice, "--without", "rate"], [*advice, "--without", "evnet"]):
+        assert command.run(*again, *wrong).code == 2
+    assert command.run("webhook", "list", "--json").out == before
+    (replaced,) = command.run(*again, *advice).json_lines()
+    assert (replaced["events"], replaced["budget_usd"], replaced["rate"]) == ([], None, "7/hour")
+
+
+@on_sqlite
 def test_the_commands(command):
     create = ("webhook", "create", "pulls", "--kind", "github", "--to", "review", "--rate", "6/hour", "--json")
     (made,) = command.run(*create).json_lines()

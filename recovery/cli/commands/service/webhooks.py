@@ -67,12 +67,17 @@ SecretFile = Annotated[
     typer.Option(metavar="FILE", help="Use the secret in this file instead of a random one. Required for Stripe."),
 ]
 Replace = Annotated[bool, typer.Option("--replace", help="If NAME exists, replace its options and keep its secret.")]
+Without = Annotated[
+    list[str] | None,
+    typer.Option(metavar="OPTION", help="With --replace, drop this option, such as event. Can be repeated."),
+]
 SAME_NAMES: Final = ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title", "key", "emit")
 """The arguments of `Queue.create_webhook` whose options have the same name."""
 WEBHOOK_ARGUMENTS: Final = {"events": "event", "fields": "field", "secret": "secret_file"} | {
     name: name for name in SAME_NAMES
 }
 """Maps the arguments of `Queue.create_webhook` to the options that supply them, for error messages."""
+UNSET: Final = (None, ())
 LABEL_CELLS: Final = 11
 REDELIVERY: Final = {GITHUB: "on GitHub, under Recent Deliveries", STRIPE: "in Stripe's Dashboard, with Resend"}
 
@@ -105,9 +110,11 @@ class WebhookOptions(CommandOptions):
     expires_in: ExpiresIn = None
     secret_file: SecretFile = None
     replace: Replace = False
+    without: Without = None
     as_json: AsJson = False
 
     def run(self) -> int:
+        self._check_dropped_options()
         webhook = self.create()
         if self.as_json:
             print(_as_json(webhook, without="refused"))
@@ -135,6 +142,25 @@ class WebhookOptions(CommandOptions):
         secret = self._read_secret()
         with open_database(Queue, self.url, self.table_prefix) as queue:
             return queue.create_webhook(self.name, secret=secret, replace=self.replace, **self._arguments())
+
+    def _check_dropped_options(self) -> None:
+        """Raise OptionError if --replace would drop an option that --without does not name."""
+        arguments = self._arguments()
+        omitted = {WEBHOOK_ARGUMENTS[name].replace("_", "-"): name for name in arguments if arguments[name] in UNSET}
+        without = {option.removeprefix("--") for option in self.without or ()}
+        if without and not (self.replace and without <= omitted.keys()):
+            raise OptionError("without", f"--without needs --replace, and one of these: {', '.join(omitted)}.")
+        if not self.replace:
+            return
+        with open_database(Queue, self.url, self.table_prefix) as queue:
+            stored = next((webhook for webhook in queue.webhooks() if webhook.name == self.name), None)
+        used = {option for option, name in omitted.items() if stored and getattr(stored, name) not in UNSET}
+        if dropped := sorted(used - without):
+            raise OptionError(
+                "replace",
+                f"--replace would drop {', '.join(f'--{option}' for option in dropped)} from {self.name!r}. Nothing "
+                f"was changed. Repeat what you want to keep, or add: --without {' --without '.join(dropped)}",
+            )
 
     def _read_secret(self) -> str | None:
         return None if self.secret_file is None else read_secret(self.secret_file)
