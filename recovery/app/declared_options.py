@@ -13,14 +13,13 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import signature_of
 from recovery.model.messages import as_seconds
 from recovery.model.options import DEBOUNCE, OPTIONS, REPLACE
-from recovery.storage.log import warn_once
 
 DECLARED_OPTIONS: Final = ("tenant", "key", "if_open", "delay")
 FromArguments = str | Callable[..., Any]
 """A template such as `"{org_id}"`, or a function of a task's arguments."""
 NO_KEY: Final = (
-    "{function} was sent without its key and if_open, because the argument {argument} in the key's template is None. "
-    "To decide that yourself, give key= a function: it returns a text to keep the key, or None to drop it silently."
+    "{function} was not sent, because the argument {argument} in its key's template is None. Give key= a function "
+    "instead, such as: key={example}. If it returns None, the task has no key."
 )
 _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
@@ -79,7 +78,9 @@ class DeclaredOptions:
         value = _plain(compute(arguments))
         if value is None:
             if option == "key" and isinstance(compute, _Template):
-                warn_once(NO_KEY.format(function=self._function_name, argument=compute.first_none(arguments)))
+                argument = compute.first_none(arguments)
+                text = NO_KEY.format(function=self._function_name, argument=argument, example=compute.as_lambda())
+                raise InvalidEnvelope(text, field="key")
             return None
         if option == "key" and (type(value) is int or isinstance(value, UUID)):
             value = str(value)
@@ -117,6 +118,10 @@ class _Template:
     def first_none(self, arguments: Mapping[str, Any]) -> str | None:
         """Return the first of the template's names whose argument is None, if there is one."""
         return next((name for name in self.names if _plain(arguments[name]) is None), None)
+
+    def as_lambda(self) -> str:
+        """Return the source of a function that fills in the template, even with None."""
+        return f"lambda {', '.join(dict.fromkeys(self.names))}: f{self._text!r}"
 
     def __call__(self, arguments: Mapping[str, Any]) -> str | None:
         values = {name: _plain(arguments[name]) for name in self.names}

@@ -192,7 +192,7 @@ def test_4_47_a_declared_debounce_gives_way(shop, using, user_id, expected):
     assert not shop.send(message).duplicate
 
 
-def test_4_47_a_template_that_gives_no_key_warns_once(caplog):
+def test_4_47_a_template_that_gives_no_key_raises_and_shows_a_function():
     def export(org_id, project=None):
         pass
 
@@ -201,9 +201,10 @@ def test_4_47_a_template_that_gives_no_key_warns_once(caplog):
     by_function.message(7)
     by_template.message(7, "plans")
     by_template.using(key=None).message(7)
-    assert not caplog.text
-    assert [options_of(by_template.message(org_id)) for org_id in (7, 8)] == [{}, {}]
-    assert caplog.text.count("export was sent without its key and if_open, because the argument project") == 1
+    with pytest.raises(InvalidEnvelope, match="export was not sent, because the argument project") as raised:
+        by_template.message(7)
+    advised = eval(str(raised.value).partition("such as: key=")[2].partition(". If")[0])
+    assert App().task(export, key=advised).message(7).key == "export:7:None"
 
 
 def test_4_47_a_function_may_return_a_number_or_an_enum_member():
