@@ -311,3 +311,16 @@ def test_4_47_wrong_arguments_are_reported_before_a_declaration_sees_them():
 
 def test_4_47_a_function_with_options_can_still_be_pickled():
     assert pickle.loads(pickle.dumps(module_function.using(delay=1))).message(7).tenant == 7
+
+
+def test_4_47_a_unique_task_goes_only_to_its_functions_own_queue():
+    """The function may still list other queues, as it must while it moves."""
+    options = {"name": "invoice", "queue": "billing", "other_queues": ["urgent"], "key": "invoice:{order}"}
+    unique = App().task(lambda order: None, **options, if_open="unique")
+    ordered = App().task(lambda order: None, **options)
+    for refused in (unique.using(queue="urgent"), ordered.using(queue="urgent", if_open="unique")):
+        with pytest.raises(InvalidEnvelope, match="can be sent only to 'billing'"):
+            refused.message(7)
+    allowed = (unique, unique.using(queue="billing"), unique.using(queue="urgent", key=None))
+    assert [each.message(7).to for each in allowed] == ["billing", "billing", "urgent"]
+    assert ordered.using(queue="urgent").message(7).to == "urgent"
