@@ -265,12 +265,12 @@ class Evidence:
         message = self.message_by_id.get(task_of(call))
         if message is None:
             return False
-        content = {"payload": sha256(message["payload"]), "fingerprint": message["fingerprint"]}
+        content = {"payload": digest(json.loads(message["payload"])), "fingerprint": message["fingerprint"]}
         return all(call.asked.get(name, value) == value for name, value in content.items())
 
     def _is_finished(self, call: Operation, task: Row) -> bool:
         reply = self.reply_by_task.get(task["task_id"])
-        if reply is None or task["state"] != "done" or sha256(reply["result"]) != call.asked["result"]:
+        if reply is None or task["state"] != "done" or digest(json.loads(reply["result"])) != call.asked["result"]:
             return False
         if call.name == "answer":
             return bool(task["owner"] == call.asked["owner"])

@@ -149,7 +149,7 @@ class RecordedQueue(Recorded):
         self.note(
             "inspect",
             lambda: database_runtime(self.queue).read(read),
-            lambda tasks: {"stranded": list(stranded(task for task in tasks if task["queue"] not in except_queues))},
+            lambda tasks: {"stranded": list(stranded([task for task in tasks if task["queue"] not in except_queues]))},
         )
 
     def claim_reply(self, owner: str, limit: int = 1) -> list[Delivery]:

@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 import sqlalchemy as sa
 
+from recovery.repositories.sql.stopping import STOPPING_NUMBER
 from recovery.storage.backends import open_engine
 
 Row: TypeAlias = dict[str, Any]
@@ -76,8 +77,11 @@ def read_queue(place: Place) -> QueueRows:
 
 
 def read_open_tasks(connection: sa.Connection, prefix: str) -> list[Row]:
-    """Read the rows of all open tasks. A single statement is used, so that they come from one snapshot."""
-    return _rows(connection, f"{prefix}tasks", sa.column("ended_at").is_(None))
+    """Read the rows of all open or stopping tasks. A single statement is used, so that they come from one snapshot."""
+    schema, _, name = f"{prefix}journal".rpartition(".")
+    journal = sa.table(name, sa.column("number"), sa.column("fence"), schema=schema or None)
+    stopping = sa.select(journal.c.fence).where(journal.c.number == STOPPING_NUMBER)
+    return _rows(connection, f"{prefix}tasks", sa.column("ended_at").is_(None) | sa.column("number").in_(stopping))
 
 
 def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:

@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
-from recovery.testing.evidence import TASK, Evidence, sha256
+from recovery.repositories.sql.stopping import STOPPING
+from recovery.testing.evidence import TASK, ClaimKey, Evidence, digest
 from recovery.testing.rules import CLOCK_SECONDS, Findings, Rule
 from recovery.testing.tables import Row
 
 
-def stranded(tasks: Iterable[Row]) -> Findings:
+def stranded(open_tasks: Sequence[Row]) -> Findings:
     """Yield a violation for each open task that breaks one of two rules about waiting.
 
     A task must be suspended if, and only if, it has an open child task. Among open tasks with the same key, all but one
-    must be blocked.
+    must be blocked. `open_tasks` includes the cancelled tasks that have not stopped, because they keep their keys.
     """
-    open_tasks = [task for task in tasks if task["ended_at"] is None]
-    callers = {task["caller"] for task in open_tasks}
+    callers = {task["caller"] for task in open_tasks if task["ended_at"] is None}
     holders = Counter((task["queue"], task["key"]) for task in open_tasks if task["state"] != "blocked")
-    for task in open_tasks:
+    for task in (task for task in open_tasks if task["ended_at"] is None):
         name = f"task number {task['number']}"
         is_calling = task["number"] in callers
         if is_calling != (task["state"] == "suspended"):
@@ -32,7 +33,8 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 def waits_for_something(run: Evidence) -> Findings:
     """Check that no task was left waiting for nothing, and that every task that had to wait for another did so."""
-    yield from stranded(run.queue.tasks)
+    stopping = {entry["fence"] for entry in run.queue.journal if entry["subject"] == STOPPING}
+    yield from stranded([task for task in run.queue.tasks if task["ended_at"] is None or task["number"] in stopping])
     # Also check snapshots from during the run, because the sweep repairs a lost wake-up before the final tables are
     # read.
     yield from {(name, seen) for call in run.answered("inspect") for name, seen in call.answered["stranded"]}
@@ -50,8 +52,24 @@ def _end_of(task: Row) -> float:
     return math.inf if task["ended_at"] is None else float(task["ended_at"])
 
 
+def _earliest_stops(run: Evidence) -> dict[str, float]:
+    """Map each task that was cancelled while it ran to the earliest time at which its key can have passed on."""
+    # A worker's own reports are not recorded, so only the claims of direct calls are known well enough.
+    stops = {}
+    for task in run.queue.tasks:
+        key = ClaimKey(TASK, task["task_id"], task["fence"])
+        was_running = task["state"] == "cancelled" and run.stored_claims.get(key) is task
+        if was_running and key in run.lease_ends:
+            stops[key.task_id] = run.lease_ends[key]
+    for call in run.named("finish", "fail", "release"):
+        if (task_id := call.asked["task_id"]) in stops:
+            stops[task_id] = min(stops[task_id], call.begun)
+    return stops
+
+
 def key_runs_in_order(run: Evidence) -> Findings:
-    """Check that a task is claimed only after all earlier tasks with the same key have ended."""
+    """Check that a task is claimed only after all earlier tasks with the same key have ended, and have stopped."""
+    stops = _earliest_stops(run)
     claimed_at = _claim_times(run)
     free_at: dict[tuple[str, str], float] = defaultdict(lambda: -math.inf)
     for task in sorted(run.queue.tasks, key=lambda task: task["number"]):
@@ -60,7 +78,7 @@ def key_runs_in_order(run: Evidence) -> Findings:
             queue_and_key = task["queue"], task["key"]
             if any(at < free_at[queue_and_key] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
                 yield f"task {task['task_id']}", "it was claimed while an earlier task of its key was open"
-            free_at[queue_and_key] = max(free_at[queue_and_key], _end_of(task))
+            free_at[queue_and_key] = max(free_at[queue_and_key], _end_of(task), stops.get(task["task_id"], 0))
 
 
 def caller_waits_for_its_calls(run: Evidence) -> Findings:
@@ -80,7 +98,7 @@ def steps_return_what_is_stored(run: Evidence) -> Findings:
     for item in sorted(run.queue.steps, key=lambda item: item["item"]):
         is_done = run.task_by_id.get(item["called"], {}).get("state") == "done"
         value = run.reply_by_task.get(item["called"], {}).get("result") if is_done else item["value"]
-        stored[item["task_id"], item["step"]].append(sha256(value or ""))
+        stored[item["task_id"], item["step"]].append(digest(json.loads(value)) if value else "")
     for call in run.answered("step"):
         task_id = call.asked["task_id"]
         step = call.asked["step"]

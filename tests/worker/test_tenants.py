@@ -11,7 +11,6 @@ import pytest
 from sqlalchemy.orm import sessionmaker
 
 from recovery import App, InvalidEnvelope, Message, Misconfigured, NextChunk, Permanent
-from recovery.storage.log import warn_once
 from recovery.testing import run_claimable, run_request, sent
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite
@@ -162,7 +161,7 @@ def test_4_47_templates_and_functions_get_the_arguments_with_their_defaults():
 
     one = uuid.UUID(int=1)
     assert options_of(export.message(Order(7), one)) == {"tenant": 7, "key": f"{{free}}:{one}"}
-    assert options_of(export.message(id=None, order=Order(0))) == {"tenant": 0}
+    assert options_of(export.using(key=None).message(id=None, order=Order(0))) == {"tenant": 0}
     assert options_of(export.using(tenant="b", key="k").message(Order(7), one)) == {"tenant": "b", "key": "k"}
     everything = App().task(lambda a, b=2: None, name="everything", key=lambda **arguments: str(arguments))
     assert everything.message(1).key == "{'a': 1, 'b': 2}"
@@ -186,7 +185,7 @@ def test_4_47_templates_and_functions_get_the_arguments_with_their_defaults():
 )
 @on_sqlite
 def test_4_47_a_declared_debounce_gives_way(shop, using, user_id, expected):
-    index = App().task(lambda user_id: None, name="index", key="{user_id}", if_open="debounce", delay="1m")
+    index = App().task(lambda user_id: None, name="index", key=lambda user_id: user_id, if_open="debounce", delay="1m")
     message = index.using(**using).message(user_id)
     assert options_of(message) == expected
     assert not shop.send(message).duplicate
@@ -227,17 +226,8 @@ def test_4_47_run_now_ends_the_wait_of_a_declared_debounce(shop):
     assert [task.state for task in sent(shop)] == ["cancelled", "done"]
 
 
-@pytest.mark.parametrize("if_open", ["unique", "debounce"])
-@pytest.mark.parametrize(("second_tenant", "warns"), [("a", False), ("b", True)])
-def test_4_47_a_key_that_two_tenants_share_causes_a_warning(shop, caplog, if_open, second_tenant, warns):
-    warn_once.cache_clear()
-    for tenant in ("a", second_tenant):
-        shop.send("index", {}, tenant=tenant, key="README.md", if_open=if_open, delay=5)
-    assert ("include the tenant in the key" in caplog.text) == warns
-
-
 def test_4_47_a_plain_delay_stays_without_a_key():
-    remind = App().task(lambda user_id: None, name="remind", key="{user_id}", if_open="skip", delay=9)
+    remind = App().task(lambda user_id: None, name="remind", key=lambda user_id: user_id, if_open="skip", delay=9)
     assert options_of(remind.message(None)) == {"delay": 9}
 
 

@@ -15,8 +15,9 @@ from recovery.model.messages import Claim
 from recovery.model.validation import is_text_key
 from recovery.repositories.sql.common import among_parameter, is_among
 from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql
-from recovery.repositories.sql.leases import Leases, fenced, rows_by_id, state_columns, with_time
+from recovery.repositories.sql.leases import OVERDUE_MAX, Leases, fenced, rows_by_id, state_columns, with_time
 from recovery.repositories.sql.rows import IdentifiedTaskRow, NamedTaskRow, TaskRow
+from recovery.repositories.sql.stopping import StoppingSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage import topics
 from recovery.storage.schema import Tables
@@ -63,6 +64,17 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
             lock = rows_by_id(self.tables, self.table, is_one=len(others) == 1, skip_locked=True, is_named=False)
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("task_ids", others))
         return {row.task_id: row for row in rows}
+
+    def lock_stopping_overdue(self) -> list[IdentifiedTaskRow]:
+        """Lock some stopping tasks whose lease has expired, skipping any that another transaction has locked."""
+        numbers = StoppingSql(self.unit).overdue()[:OVERDUE_MAX]
+        if not numbers:
+            return []
+        lock = _rows_by_number(self.tables, is_one=len(numbers) == 1)
+        rows = self.fetch(IdentifiedTaskRow, lock, **among_parameter("numbers", numbers))
+        if len(rows) < len(numbers):
+            StoppingSql(self.unit).forget_deleted()
+        return rows
 
     def lock_latest(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
         """Lock tasks and their retries. Map each task id to its latest retry, or to the task itself if it has none.

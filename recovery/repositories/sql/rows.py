@@ -106,6 +106,10 @@ class TaskRow(LeaseRow):
     def is_late(self) -> bool:
         return self.state in states.TASK_OPEN and self.deadline <= self.now
 
+    def was_cancelled_during(self, claim: Claim) -> bool:
+        """Return whether the task is cancelled, and the given claim belongs to its last attempt."""
+        return self.state == states.CANCELLED and self.is_last_attempt(claim)
+
     def is_last_attempt(self, claim: Claim) -> bool:
         """Return whether the given claim belongs to the task's most recent attempt."""
         # Resuming a claim increments the fence, so one attempt can span several fences.

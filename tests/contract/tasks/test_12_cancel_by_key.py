@@ -26,7 +26,7 @@ def test_12_12_cancel_by_key_cancels_only_the_callers_tasks_with_that_key(queue)
     send(queue, "another queue", queue="other")
     queue.claim("w")
     assert queue.cancel(queue="default", key="k", by=AUTH, why="not needed") is True
-    assert states(queue) == ["cancelled", "cancelled", "pending", "cancelled", "pending", "pending"]
+    assert states(queue) == ["cancelled", "cancelled", "blocked", "cancelled", "pending", "pending"]
     change = queue.explain(running).timeline[-2]
     assert (change.to_state, change.owner, change.reason) == ("cancelled", "agent-a", "not needed")
     assert len(queue.replies()) == 3

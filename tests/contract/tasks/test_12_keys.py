@@ -26,7 +26,7 @@ def states(queue):
     return [task.state for task in queue.tasks(newest=False)]
 
 
-def test_12_1_one_at_a_time_in_order_of_receipt(queue, engine):
+def test_12_1_one_at_a_time_in_order_of_receipt(queue, engine, clock):
     """Priority does not reorder a key's tasks. Other keys and queues go on, and a free key leaves no row."""
     for priority, name in enumerate("abc"):
         send(queue, name, priority=priority)
@@ -41,6 +41,8 @@ def test_12_1_one_at_a_time_in_order_of_receipt(queue, engine):
         queue.finish(claim, 1)
         assert claim.message_id == name
     assert all(map(queue.cancel, others))
+    clock.advance(10)  # They keep their keys until their leases expire.
+    assert claimable(queue) == []
     with engine.connect() as connection:
         assert connection.scalar(sa.text("SELECT count(*) FROM task_keys")) == 0
 

@@ -168,6 +168,8 @@ def test_12_11_a_task_is_claimed_or_replaced_and_never_both(open_queue, other, r
         expected = ["running", "blocked"] if claim else ["cancelled", "pending"]
         assert [queue.task(task_id).state for task_id in (first, last)] == expected
         assert all(map(queue.cancel, [first, last] if claim else [last]))
+        clock.advance(10)  # A task that is cancelled while it runs keeps its key until its lease expires.
+        assert other.claim("w") is None
 
 
 def test_12_10_of_two_unique_messages_at_once_one_is_skipped(queue, other, race):

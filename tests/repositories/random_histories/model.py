@@ -60,6 +60,8 @@ class Task(Leased):
     reply: Any = None
     resumable: set[tuple[str | None, int]] = field(default_factory=set)
     """The owner and fence of each claim that can be resumed."""
+    stopping_until: float | None = None
+    """The end of the lease of a task that was cancelled while it ran, until it has stopped."""
 
 
 class Model:
@@ -105,6 +107,8 @@ class Model:
         """Update all tasks whose lease has ended or deadline has passed, and return how many."""
         updated = 0
         for task in self.tasks.values():
+            if task.stopping_until is not None and task.stopping_until <= self.now:
+                task.stopping_until = None
             lost = task.state == "running" and task.lease_until <= self.now
             if self.is_late(task):
                 self.end(task, "expired", "deadline reached")
@@ -147,8 +151,14 @@ class Model:
         task.resumable.add((task.owner, task.fence))
         return True
 
+    def notice_end(self, task: Task, claim: Claim) -> None:
+        """Any ending of a cancelled task's last attempt shows that it has stopped."""
+        if (claim.owner, claim.fence) in task.resumable:
+            task.stopping_until = None
+
     def finish(self, task: Task, claim: Claim, result: Any) -> bool:
         """Whether the claim ends the task, or has ended it with the same result."""
+        self.notice_end(task, claim)
         if self.holds(task, claim):
             self.end(task, "done", result)
             return True
@@ -185,6 +195,8 @@ class Model:
         if self.is_late(task):
             self.end(task, "expired", "deadline reached")
             return False
+        if self.seen_state(task) == "running":
+            task.stopping_until = task.lease_until
         self.end(task, "cancelled", "cancelled by scheduler")
         return True
 

@@ -58,7 +58,8 @@ class WaitingModel(Model):
         return [task for task in self.tasks.values() if task.ended_at is None]
 
     def line(self, sent):
-        return [task for task in self.open() if sent.key and (task.sent.queue, task.sent.key) == (sent.queue, sent.key)]
+        tasks = [task for task in self.tasks.values() if task.ended_at is None or task.stopping_until is not None]
+        return [task for task in tasks if sent.key and (task.sent.queue, task.sent.key) == (sent.queue, sent.key)]
 
     def open_calls(self, caller):
         return [task for task in self.open() if task.caller is caller]
@@ -69,13 +70,16 @@ class WaitingModel(Model):
         own = {"task_id": task_id, "received_at": self.now, "caller": caller, "number": len(self.tasks)}
         task = self.tasks[sent.message_id] = WaitingTask(max(self.now, available_at), state, sent=sent, **own)
         blocked = [other for other in line[1:] if not self.is_late(other)]
+        alike = [other for other in line if other.ended_at is None and other.sent.tenant == sent.tenant]
+        is_last_alike = blocked and blocked[-1].sent.tenant == sent.tenant
+        blocked = [other for other in blocked if other.sent.tenant == sent.tenant]
         if self.is_late(task):
             self.end(task, "expired", "deadline reached")
         elif (sent.queue, sent.payload.get("event")) in self.events:
             self.end(task, "done", self.events[sent.queue, sent.payload["event"]])
-        elif sent.if_open == "unique" and (others := [other for other in line if not self.is_late(other)]):
+        elif sent.if_open == "unique" and (others := [other for other in alike if not self.is_late(other)]):
             self.end(task, "cancelled", f"skipped for the open task {others[0].task_id}")
-        elif blocked and sent.if_open == "skip" and not blocked[-1].is_retry:
+        elif is_last_alike and sent.if_open == "skip" and not blocked[-1].is_retry:
             reasons = [f"skipped for the blocked task {other.task_id}" for other in blocked if not other.is_retry]
             self.end(task, "cancelled", OneOf(reasons) if blocked[0].is_retry else reasons[0])
         elif sent.if_open == "replace":

@@ -117,6 +117,7 @@ class Walk:
         """End an attempt as failed."""
         (claim,) = self.some(self.claims)
         task, retryable = self.task_of(claim), self.random.random() < 0.7
+        self.model.notice_end(task, claim)
         expected = self.model.fail(task, "no", retryable=retryable) if self.model.holds(task, claim) else Fenced
         assert self.call("fail", claim, "no", retryable=retryable) == expected
 
@@ -124,6 +125,7 @@ class Walk:
         """Give a task back."""
         (claim,) = self.some(self.claims)
         task = self.task_of(claim)
+        self.model.notice_end(task, claim)
         expected = self.model.release(task) if self.model.holds(task, claim) else Fenced
         assert self.call("release", claim) == expected
 

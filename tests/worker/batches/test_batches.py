@@ -705,15 +705,16 @@ def test_4_43_the_function_is_alone_in_its_queue_and_batch_is_no_default():
 
 @pytest.mark.slow
 @not_async
-def test_4_42_the_worker_warns_if_a_call_goes_on_with_a_cancelled_task_that_had_a_key(live_queue, way, caplog):
+def test_4_42_a_cancelled_task_keeps_its_key_while_its_call_goes_on(live_queue, way):
     def cancel_and_wait(numbers):
-        live_queue.cancel(queue="default", key="k0")
-        wait_for(lambda: "kept running after it was cancelled" in caplog.text)
+        if numbers != [2]:
+            live_queue.cancel(first.task_id)
+            assert live_queue.task(successor.task_id).state == "blocked"
 
     double = doubling(way, [], cancel_and_wait, permanent=AssertionError)
-    live_queue.send_all([double.using(key=f"k{number}").message([number]) for number in range(2)])
+    first, _, successor = live_queue.send_all(double.using(key=f"k{item % 2}").message([item]) for item in range(3))
     run_claimable(live_queue, way.app)
-    assert column(live_queue, "state") == ["cancelled", "done"]
+    assert column(live_queue, "state") == ["cancelled", "done", "done"]
 
 
 @plain

@@ -15,6 +15,7 @@ from recovery.repositories.sql.excerpts import ExcerptSql, or_excerpt
 from recovery.repositories.sql.locking import NOT_RESUMABLE, TaskLeases
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position
+from recovery.repositories.sql.retention.sending_requests import SendingRequestSql
 from recovery.repositories.sql.rows import NumberedRow
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.storage.backends.sql import unindexed_number
@@ -34,6 +35,7 @@ class ChainRow(NumberedRow):
     state: str
     ended_at: float | None
     fence: int
+    is_being_delivered: bool | None
 
 
 class ReceivedRow(ChainRow):
@@ -89,6 +91,9 @@ class RetentionSql(Sql):
         until = now - self.settings.retention_seconds
         old = [row for row in page if row.received_at <= until]
         roots = [row for row in old if row.root is None and row.ended_at is not None and row.ended_at <= until]
+        roots = [row for row in roots if not row.is_being_delivered]
+        needed = SendingRequestSql(self.unit).needed([row.number for row in roots])
+        roots = [row for row in roots if row.number not in needed]
         # Lock the roots that could still be retried, to prevent a concurrent retry.
         TaskLeases(self.unit).lock(row.task_id for row in roots if row.state != states.DONE)
         with_chain = self._roots_with_chain(roots)
@@ -143,7 +148,8 @@ class RetentionSql(Sql):
         # The lock prevents new retries. Read the chain again to see any that were created before it.
         if TaskLeases(self.unit).lock(retryable):
             chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
-        return chain if all(row.ended_at is not None and row.ended_at <= until for row in chain) else []
+        is_old = all(row.ended_at is not None and row.ended_at <= until for row in chain)
+        return chain if is_old and not any(row.is_being_delivered for row in chain) else []
 
     def _delete(self, rows: Sequence[ChainRow | EarlyDeletionRow]) -> int:
         """Delete tasks with their messages, replies and other related rows, and return how many were deleted."""
@@ -233,7 +239,7 @@ def _tasks_after(tables: Tables) -> sa.Select[*tuple[Any, ...]]:
     inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
     rows = sa.select(*columns, inbox.c.task_id, or_excerpt(tables, inbox.c.root).label("root"), NOW.label("now"))
-    rows = rows.select_from(joined_by_number(tasks, inbox))
+    rows = rows.add_columns(_is_being_delivered(tables)).select_from(joined_by_number(tasks, inbox))
     rows = rows.where(tasks.c.number > sa.bindparam("after", type_=sa.BigInteger)).order_by(tasks.c.number)
     return rows.limit(sa.bindparam("limit", type_=sa.Integer))
 
@@ -244,10 +250,18 @@ def _chain(tables: Tables) -> sa.Select[Any]:
     tasks = tables.tasks
     inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)
-    rows = rows.select_from(joined_by_number(inbox, tasks))
+    rows = rows.add_columns(_is_being_delivered(tables)).select_from(joined_by_number(inbox, tasks))
     return rows.where(inbox.c.root == sa.bindparam("root", type_=sa.BigInteger)).order_by(
         unindexed_number(inbox.c.number)
     )
+
+
+def _is_being_delivered(tables: Tables) -> sa.Label[bool]:
+    """Build the column that says whether a dispatcher has tried a task's reply, which is neither delivered nor dead."""
+    outbox = tables.outbox
+    was_tried = outbox.c.claimed_at.is_not(None) | outbox.c.last_error.is_not(None)  # A restore clears `claimed_at`.
+    reply = sa.select(was_tried & outbox.c.ended_at.is_(None)).where(outbox.c.number == tables.tasks.c.number)
+    return reply.label("is_being_delivered")
 
 
 @cache

@@ -26,6 +26,7 @@ from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
 from recovery.repositories.sql.queries import decoded
 from recovery.repositories.sql.rows import StoredTaskRow
+from recovery.repositories.sql.stopping import is_stopping
 from recovery.repositories.sql.tasks.lists import may_have_function
 from recovery.repositories.sql.tasks.time_ranges import UNSUCCESSFUL
 from recovery.short_ids import short_id
@@ -118,6 +119,7 @@ class AbandonedSql(Sql):
         conditions = [
             unindexed_text(tasks.c.queue) == hook.queue,
             tasks.c.max_attempts != QUESTION_ATTEMPTS,
+            ~is_stopping(self.tables, tasks.c.number),
             ~self._has_entry(hook.subject, RETRY, RESOLVE),
             # In every release, only `if_open` cancels a task without this entry.
             (tasks.c.state != states.CANCELLED) | tasks.c.key.is_(None) | self._has_entry(CANCEL),

@@ -1,0 +1,81 @@
+"""The leases of *stopping* tasks: those that were cancelled while they ran, and may still be running (clause 5.15).
+
+An ended task's row cannot have a lease, so a journal entry holds it. These entries share one number, which lets every
+claim find the expired ones by the primary key. `fence` is the task's number, and `ended_at` is the end of the lease.
+
+Lock a task before you change its entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.repositories.sql.common import Sql
+from recovery.repositories.sql.rows import TaskRow
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import Tables
+
+STOPPING: Final = "stopping"
+STOPPING_NUMBER: Final = -1
+
+
+class StoppingSql(Sql):
+    """Keeps, renews and ends the leases of cancelled tasks."""
+
+    def add(self, rows: Sequence[TaskRow]) -> None:
+        """Keep the leases of running tasks that are being cancelled."""
+        entry = {"number": STOPPING_NUMBER, "subject": STOPPING, "attempt": 0, "owner": "", "reason": ""}
+        entries = [entry | {"fence": row.number, "claimed_at": row.now, "ended_at": row.lease_until} for row in rows]
+        self.insert(self.tables.journal, entries)
+
+    def renew(self, rows: Sequence[TaskRow], lease_until: float) -> None:
+        """Renew the leases of those tasks that are still stopping."""
+        if rows:
+            journal = self.tables.journal
+            self.execute(sa.update(journal).where(*self._entries_of(rows)).values(ended_at=lease_until))
+
+    def end(self, rows: Sequence[TaskRow], *, only_expired: bool = False) -> list[TaskRow]:
+        """End the leases of these tasks, and return the tasks that had one."""
+        if not rows:
+            return []
+        journal = self.tables.journal
+        delete = sa.delete(journal).where(*self._entries_of(rows)).returning(journal.c.fence)
+        numbers = set(self.execute(delete.where(journal.c.ended_at <= NOW_ONCE) if only_expired else delete).scalars())
+        return [row for row in rows if row.number in numbers]
+
+    def overdue(self) -> Sequence[int]:
+        """Return the numbers of the stopping tasks whose lease has expired."""
+        return self.execute(with_expired_lease(self.tables)).scalars().all()
+
+    def forget_deleted(self) -> None:
+        """Delete the leases whose task is gone. A process of an earlier release purges a task without its lease."""
+        journal = self.tables.journal
+        tasks = self.tables.tasks
+        state = sa.select(tasks.c.state).where(tasks.c.number == journal.c.fence).scalar_subquery()
+        self.execute(sa.delete(journal).where(*_is_lease(journal), state.is_(None)))
+
+    def _entries_of(self, rows: Sequence[TaskRow]) -> list[sa.ColumnElement[bool]]:
+        journal = self.tables.journal
+        return [*_is_lease(journal), journal.c.fence.in_([row.number for row in rows])]
+
+
+def is_stopping(tables: Tables, number: sa.ColumnElement[int]) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a task was cancelled, and that its handler may still be running."""
+    journal = tables.journal.alias("s")
+    lease = sa.select(journal.c.fence).where(*_is_lease(journal), journal.c.fence == number)
+    return lease.correlate_except(journal).scalar_subquery().is_not(None)
+
+
+def with_expired_lease(tables: Tables) -> sa.Select[Any]:
+    """Build the query for the numbers of the stopping tasks whose lease has expired."""
+    journal = tables.journal.alias("s")
+    numbers = sa.select(journal.c.fence).where(*_is_lease(journal), journal.c.ended_at <= NOW_ONCE)
+    return numbers.order_by(journal.c.fence).correlate(None)
+
+
+def _is_lease(journal: Any) -> list[sa.ColumnElement[bool]]:
+    number = sa.literal_column(str(STOPPING_NUMBER), sa.BigInteger)
+    return [journal.c.number == number, journal.c.subject == sa.literal_column(f"'{STOPPING}'", sa.Text)]

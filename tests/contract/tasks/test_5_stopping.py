@@ -1,0 +1,153 @@
+"""A cancelled task has stopped before its successor starts (clause 5.15)."""
+
+import threading
+
+import pytest
+
+from recovery import App, Fenced, Queue
+from recovery.model.exchange import Action, Exchange, Update
+from recovery.testing import run_claimable
+from tests.http.conftest import token  # noqa: F401 - a fixture
+from tests.plugins.commands import wait_for
+from tests.plugins.service import ApiInThread
+from tests.worker.running import running
+
+ENDINGS = {
+    "finish": lambda queue, claim: queue.finish(claim, 1),
+    "finish_and_claim": lambda queue, claim: queue.finish_and_claim(claim, 1),
+    "fail": lambda queue, claim: queue.fail(claim, "stopped"),
+    "release": lambda queue, claim: queue.release(claim),
+}
+
+
+@pytest.fixture(params=["database", pytest.param("token", marks=pytest.mark.slow)])
+def shop(request, open_queue, database_url, clock):
+    if request.param == "database":
+        yield open_queue(principal="shop")
+        return
+    request.getfixturevalue("token")
+    with ApiInThread(database_url, clock=clock, lease_seconds=3) as api, Queue.open(api.url) as remote:
+        yield remote
+
+
+def restarted(queue):
+    """Cancel a running task and send another with its key. Return the claim, and a function for the other's state."""
+    queue.send("default", {}, key="k")
+    claim = queue.claim("w")
+    assert queue.cancel(queue="default", key="k")
+    successor = queue.send("default", {}, key="k", if_open="unique")
+    return claim, lambda: queue.task(successor.task_id).state
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_5_15_any_ending_of_the_claim_passes_the_key_on(shop, ending):
+    if ending == "finish_and_claim" and shop.runtime.is_service:
+        pytest.skip("The service does not offer it.")
+    claim, state = restarted(shop)
+    assert (shop.claim("other"), state()) == (None, "blocked")
+    for _ in range(2):
+        with pytest.raises(Fenced):
+            ENDINGS[ending](shop, claim)
+        assert (shop.task(claim.task_id).state, state()) == ("cancelled", "pending")
+
+
+@pytest.mark.parametrize("call", ["claim", "reconcile"])
+def test_5_15_the_key_passes_on_when_the_renewed_lease_expires(open_queue, clock, call):
+    queue = open_queue(principal="shop")
+    claim, state = restarted(queue)
+    clock.advance(9)
+    queue.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW)]))
+    clock.advance(9)
+    queue.reconcile()
+    assert queue.claim("other") is None
+    assert "cancelled but has not stopped yet" in str(queue.explain(queue.tasks()[0].task_id))
+    clock.advance(1)
+    queue.claim("other") if call == "claim" else queue.reconcile()
+    assert state() == ("running" if call == "claim" else "pending")
+
+
+def test_5_15_an_earlier_attempt_does_not_pass_the_key_on(open_queue, clock):
+    queue = open_queue(principal="shop")
+    queue.send("default", {}, key="k")
+    stale = queue.claim("w")
+    clock.advance(10)
+    queue.cancel(queue.claim("w").task_id)
+    retry = queue.retry(stale.task_id)
+    with pytest.raises(Fenced):
+        queue.release(stale)
+    assert queue.task(retry.task_id).state == "blocked"
+
+
+@pytest.mark.parametrize("key", ["k", None])
+def test_5_15_on_abandoned_waits_until_the_handler_has_stopped(open_queue, key):
+    queue = open_queue(principal="shop")
+    app = App()
+    heard = []
+    build = app.task(lambda: None, name="build")
+    build.on_abandoned(lambda task: heard.append(task.state))
+    run_claimable(queue, app)
+    queue.send(build.using(key=key).message())
+    claim = queue.claim("w")
+    queue.cancel(claim.task_id)
+    run_claimable(queue, app)
+    assert heard == []
+    with pytest.raises(Fenced):
+        queue.release(claim)
+    run_claimable(queue, app)
+    assert heard == ["cancelled"]
+
+
+@pytest.mark.slow
+def test_5_15_a_worker_renews_the_lease_until_its_thread_ends(shop, clock, monkeypatch):
+    app = App()
+    app.queue("default", slots=2)
+    may_end = threading.Event()
+    events = []
+    exchanges = []
+    store = type(shop.runtime).exchange
+
+    @app.task(key="k")
+    def build(version):
+        events.append(f"{version} began")
+        may_end.wait(30)
+        events.append(f"{version} ended")
+
+    def exchange(runtime, request):
+        began_at = clock.now
+        answer = store(runtime, request)
+        exchanges.extend(began_at for each in answer.updated if each.state == "lost")
+        return answer
+
+    monkeypatch.setattr(type(shop.runtime), "exchange", exchange)
+    shop.send(build.message("old"))
+    with running(shop, app):
+        try:
+            wait_for(lambda: events)
+            shop.cancel(queue="default", key="k")
+            new = shop.send(build.message("new"))
+            for _ in range(3):
+                clock.advance(0.6 * shop.settings.lease_seconds)
+                wait_for(lambda: clock.now in exchanges)
+            assert shop.claim("other") is None
+        finally:
+            may_end.set()
+        wait_for(lambda: shop.task(new.task_id).state == "done")
+    assert events == ["old began", "old ended", "new began", "new ended"]
+
+
+def test_5_15_a_cancelled_task_cannot_send_its_next_run(shop, way):
+    refused = []
+
+    @way.task(key="feed:{feed}")
+    def poll(feed):
+        if feed == 7:
+            shop.cancel(queue="default", key="feed:7")
+            shop.send(poll.using(message_id="another key").message(8))
+            with pytest.raises(Fenced) as raised:
+                shop.send(poll.using(delay=60).message(7))
+            refused.append(raised.value.reason)
+
+    shop.send(poll.message(7))
+    run_claimable(shop, way.app)
+    assert refused == ["the task is cancelled"]
+    assert [(task.key, task.state) for task in shop.tasks()] == [("feed:8", "done"), ("feed:7", "cancelled")]
