@@ -201,9 +201,9 @@ class _AgentRun:
     async def _call_tool(self, body: Callable[[], Awaitable[Any]]) -> object:
         """Return a tool's result, with what other agents have added to the run's usage meanwhile."""
         usage = deepcopy(self.context.usage)
-        deps = Snapshot({"deps": self.context.deps})
+        deps_have_changed = _watch(self.context.deps)
         result = await _with_cost_of_helpers(body, self)
-        if deps.has_changed():
+        if deps_have_changed():
             handlers.current_steps()._run.replay.notice_lost_changes()
         if self.context.usage == usage:
             return _with_facts(result)
@@ -254,14 +254,14 @@ class _AgentRun:
         if _stored_steps().number_of(name) is not None:
             return self._repeat(verdict, await _stored_verdict(name))
         replay = steps._run.replay
-        deps = Snapshot({"deps": self.context.deps})
+        deps_have_changed = _watch(self.context.deps)
         with replay.writes.enclosing_step():
             await verdict.decide(validate)
         if not (self.is_replaying and _stored_steps().names_ahead()):
             stored = verdict.as_json()
             if len(_as_text(_as_text(stored)).encode()) > replay.settings.json_bytes_max:
                 stored = {}
-            is_lost = deps.has_changed() or not ("output" in stored or "retry" in stored)
+            is_lost = deps_have_changed() or not ("output" in stored or "retry" in stored)
             await steps._record(partial(_mark, name), _as_text(stored), has_lost_changes=is_lost)
         elif verdict.rejection:
             self.notice_rejection()
@@ -495,6 +495,23 @@ def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     content = [(hashlib.sha256(_content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
     files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
     return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
+
+
+def _watch(deps: object) -> Callable[[], bool]:
+    """Return a function that tells whether an agent's `deps`, or any of their public attributes, have changed."""
+
+    def attributes() -> dict[str, object]:
+        return {name: value for name, value in getattr(deps, "__dict__", {}).items() if not name.startswith("_")}
+
+    watched = attributes()
+    snapshot = Snapshot({"deps": deps, "attributes": watched})
+
+    def has_changed() -> bool:
+        # An attribute that is new may be a cached property, so only those that existed are compared.
+        watched.update({name: value for name, value in attributes().items() if name in watched})
+        return snapshot.has_changed()
+
+    return has_changed
 
 
 def _with_facts(result: Any, **facts: object) -> object:

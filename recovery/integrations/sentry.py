@@ -13,7 +13,7 @@ from recovery.integrations.logs import task_fields
 from recovery.model.messages import Claim
 from recovery.model.secrets import masked_urls, with_texts, without_url_paths
 
-APPLICATION_PARTS: Final = frozenset({"contexts", "extra", "request", "tags", "user"})
+APPLICATION_PARTS: Final = frozenset({"contexts", "extra", "logentry", "message", "request", "tags", "user"})
 URL_PARTS: Final = frozenset({"http.query", "http.fragment", "url.path", "url.query", "url.fragment"})
 """Where the breadcrumb of a request has parts of its URL."""
 
@@ -26,6 +26,7 @@ def attempt_scope() -> Iterator[None]:
     """
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
+        scope.add_event_processor(_masked_event)  # The handler, or its logger, may report events too.
         for name, value in _tags(logged_claim()).items():
             scope.set_tag(name, value)
         yield
@@ -39,11 +40,11 @@ def capture_failure(error: BaseException, claim: Claim) -> None:
     if claim.is_final or not isinstance(error, Retry):
         tags = _tags(claim) | {"recovery.is_final": str(claim.is_final).lower()}
         with sentry_sdk.new_scope() as scope:
-            scope.add_event_processor(lambda event, _: _masked_event(event, error))
+            scope.add_event_processor(_masked_event)
             sentry_sdk.capture_exception(error, tags=tags)
 
 
-def _masked_event(event: Any, error: BaseException) -> Any:
+def _masked_event(event: Any, hint: Any) -> Any:
     """Remove the variables of an event's frames, and mask its texts. Sentry shortens them only afterwards."""
 
     def as_stored(text: str) -> str:
@@ -52,12 +53,14 @@ def _masked_event(event: Any, error: BaseException) -> Any:
     def without_paths(text: str) -> str:
         return as_stored(text) if text == own_text else without_url_paths(without_secrets(text))
 
-    own_text = str(error) if has_own_text(error) else None
-    for exception in event["exception"]["values"]:
-        for frame in (exception.get("stacktrace") or {}).get("frames", ()):
-            frame.pop("vars", None)
+    _, error, _ = hint.get("exc_info") or (None, None, None)
+    own_text = str(error) if error is not None and has_own_text(error) else None
+    for part in event.keys() & {"exception", "threads"}:
+        for each in event[part]["values"]:
+            for frame in (each.get("stacktrace") or {}).get("frames", ()):
+                frame.pop("vars", None)
+        event[part]["values"] = with_texts(event[part]["values"], without_paths)
     event |= {part: with_texts(event[part], as_stored) for part in event.keys() & APPLICATION_PARTS}
-    event["exception"]["values"] = with_texts(event["exception"]["values"], without_paths)
     breadcrumbs = with_texts(list(event.get("breadcrumbs", {}).get("values", ())), without_paths)
     for breadcrumb in breadcrumbs:
         if isinstance(data := breadcrumb.get("data"), dict):

@@ -371,3 +371,16 @@ def test_4_48_the_search_for_the_mark_ends_in_a_schema_that_contains_itself():
     def ship(order: Order): ...
 
     assert App().task(ship).message(Order()).payload["order"] == {"amount": 1}
+
+
+def test_4_48_the_keys_of_an_encrypted_dict_are_masked(open_queue):
+    app = App()
+
+    @app.task(max_attempts=1)
+    def remind(visits: Annotated[dict[str, int], Encrypted([OLD_KEY])]):
+        raise LookupError(*visits)
+
+    shop = open_queue(principal="shop")
+    task_id = shop.send(remind.message({TEXT: 1})).task_id
+    run_claimable(shop, app)
+    assert shop.task(task_id).reason.startswith("LookupError: ***")

@@ -8,7 +8,7 @@ from urllib.parse import quote, quote_plus
 
 import pytest
 import sentry_sdk
-from pydantic import SecretStr
+from pydantic import SecretStr, TypeAdapter
 
 import recovery
 from recovery import App, InvalidEnvelope, Queue, handlers
@@ -133,6 +133,43 @@ def test_8_21_a_sentry_event_has_no_secret_and_no_variables(open_queue, way, sen
     assert {event["exception"]["values"][0]["value"] for event in sentry_events} == {"*** for https://hooks.test"}
     assert sentry_events[0]["breadcrumbs"]["values"][0]["data"] == {"url": "https://hooks.test"}
     assert [word for word in (secret, PATH, "'vars'") if word in str(sentry_events)] == []
+
+
+def test_8_21_a_tasks_own_sentry_events_are_masked_too(open_queue, way, sentry_events):
+    way.app.report_to_sentry()
+    secret = "hunter2".upper()
+
+    @way.task()
+    def notify():
+        recovery.mask(secret)
+        sentry_sdk.capture_message(f"Using {secret}")
+        try:
+            raise ValueError(secret)
+        except ValueError:
+            sentry_sdk.capture_exception()
+
+    shop = open_queue(principal="shop")
+    shop.send(notify.message())
+    run_claimable(shop, way.app)
+    assert (len(sentry_events), [word for word in (secret, "'vars'") if word in str(sentry_events)]) == (2, [])
+
+
+@pytest.mark.parametrize("error", ["quoted by the handler", "shortened by pydantic"])
+def test_8_21_another_error_does_not_carry_a_secret_in(open_queue, way, error):
+    @way.task(max_attempts=1)
+    def notify():
+        if error == "shortened by pydantic":
+            recovery.mask(secret := "Zq9xW7" * 20)
+            TypeAdapter(int).validate_python(secret)
+        try:
+            raise ConnectionError(f"429 for {URL}")
+        except ConnectionError as cause:
+            raise recovery.Permanent(f"The chat is down: {cause}") from cause
+
+    shop = open_queue(principal="shop")
+    task_id = shop.send(notify.message()).task_id
+    run_claimable(shop, way.app)
+    assert (shop.task(task_id).state, "Zq9xW7" in shop.task(task_id).reason) == ("failed", False)
 
 
 def test_8_21_outside_a_task_it_only_checks_the_type():

@@ -53,6 +53,9 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of mat
 FromStart = Annotated[
     bool, typer.Option("--from-start", help="Repeat all steps or chunks, and discard the checkpoint.")
 ]
+KeepSteps = Annotated[
+    bool, typer.Option("--keep-steps", help="Use each stored once step, even if its arguments or changes differ.")
+]
 SkipUnknown = Annotated[
     bool, typer.Option("--skip-unknown", help="Skip and name the requests that have a call with an unknown outcome.")
 ]
@@ -81,6 +84,7 @@ def retry(
     wanted: Filter,
     now: Now = False,
     from_start: FromStart = False,
+    keep_steps: KeepSteps = False,
     skip_unknown: SkipUnknown = False,
     expires_in: ExpiresIn = None,
     budget_usd: NewBudget = None,
@@ -96,13 +100,14 @@ def retry(
     TASK is a task id, its first 8 or more characters, or a message id. To retry all matching tasks instead, use --state
     and the other filters: recovery retry --state failed --since 1h
     """
-    _check_retry_selection(task_id, wanted, skip_unknown=skip_unknown)
+    _check_retry_selection(task_id, wanted, skip_unknown=skip_unknown, keep_steps=keep_steps)
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue, reading(Reading.EXCERPTS):
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)
             task = (latest_retry(queue, explanation.task) or explanation).task
-            has_warned = warn_before_retry(queue, {task.task_id: quoted_label(task)}, from_start=from_start)
+            label = {task.task_id: quoted_label(task)}
+            has_warned = warn_before_retry(queue, label, from_start=from_start, keep_steps=keep_steps)
             names = single_task_label(task, dry_run=dry_run)
             is_open = task.ended_at is None
             if has_warned:
@@ -126,7 +131,7 @@ def retry(
             if task_id is None:
                 acks = queue.retry_batch(batch, by, why, only_named=True, **options)
             else:
-                acks = [queue.retry(batch[0], by, why, **options)]
+                acks = [queue.retry(batch[0], by, why, keep_steps=keep_steps, **options)]
             for old_id, ack in zip(batch, acks, strict=True):
                 if isinstance(ack, RecoveryError):
                     yield ack
@@ -142,7 +147,9 @@ def retry(
         run_in_batches(list(reversed(names)), run_again, 1 if is_single else retry_batch_size(queue, wanted))
 
 
-def _check_retry_selection(task_id: str | None, wanted: TaskFilter, *, skip_unknown: bool) -> None:
+def _check_retry_selection(task_id: str | None, wanted: TaskFilter, *, skip_unknown: bool, keep_steps: bool) -> None:
+    if keep_steps and task_id is None:
+        raise typer.BadParameter("--keep-steps is for one task. Check its steps with `recovery show`, and name it.")
     if skip_unknown and task_id is not None:
         raise typer.BadParameter("--skip-unknown is for many tasks. Select them with --state.")
     if (task_id is None) == (wanted.state is None):
@@ -316,7 +323,7 @@ def without_unknown(queue: Queue, names: Mapping[str, str]) -> dict[str, str]:
     return others
 
 
-def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
+def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool, keep_steps: bool = False) -> bool:
     """Print the risks of retrying these tasks, and return whether there are any.
 
     For example, a task that was cancelled while it ran may repeat its side effects.
@@ -327,7 +334,7 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
         for at in range(0, len(task_ids), RETRY_BATCH):
             bar.update(f"{at:,} of {len(task_ids):,} checked", at, len(task_ids))
             batch = task_ids[at : at + RETRY_BATCH]
-            for task_id, warnings in queue.retry_warnings(batch, from_start=from_start).items():
+            for task_id, warnings in queue.retry_warnings(batch, from_start=from_start, keep_steps=keep_steps).items():
                 bar.print([wrapped(f"Warning: For {names[task_id]}, {text}.") for text in warnings], sys.stderr)
                 has_warned = True
     return has_warned

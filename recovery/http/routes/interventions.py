@@ -90,6 +90,7 @@ async def retry(
     why: Why = None,
     expires_in: Annotated[float | None, EXPIRES_IN] = None,
     from_start: Annotated[bool, FLAG.described("true: discard the task's steps and checkpoint.")] = False,
+    keep_steps: Annotated[bool, FLAG.described("true: use each stored once step, even if it differs.")] = False,
     budget_usd: Annotated[float | None, BUDGET] = None,
     is_bulk: Annotated[bool, FLAG.described("true: refuse a task that a bulk retry skips.")] = False,
 ) -> Response:
@@ -97,12 +98,12 @@ async def retry(
     await context.service.use_rate(context.access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
     options |= {"by": actor(context.access), "why": why}
-    if is_bulk:
+    if is_bulk and not keep_steps:
         (ack,) = await context.service.call(context.queue.retry_batch, [task.task_id], **options)
         if isinstance(ack, RecoveryError):
             raise ack
     else:
-        ack = await context.service.call(context.queue.retry, task.task_id, **options)
+        ack = await context.service.call(context.queue.retry, task.task_id, keep_steps=keep_steps, **options)
     warnings = {"warnings": ack.warnings} if ack.warnings else {}
     return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
 
@@ -120,11 +121,12 @@ def show_retry_warnings(
     from_start: Annotated[
         bool, flag_in_query("from_start", "true: return the warnings for a retry from the start.")
     ] = False,
+    keep_steps: Annotated[bool, flag_in_query("keep_steps", "true: return those for a retry with keep_steps.")] = False,
 ) -> Response:
     """Return warnings about work that retrying this task might repeat or skip."""
     # Warnings mention steps, so they are hidden from a token that may not read the payload.
     task_ids = [] if task.payload is None else [task.task_id]
-    warnings = context.queue.retry_warnings(task_ids, from_start=from_start)
+    warnings = context.queue.retry_warnings(task_ids, from_start=from_start, keep_steps=keep_steps)
     return JsonResponse({"warnings": warnings.get(task.task_id, ())})
 
 

@@ -8,19 +8,23 @@ of a part of the same input, `["part", input, position]`, or the name of a type 
 from __future__ import annotations
 
 import json
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from datetime import date, datetime
 from decimal import Decimal
+from enum import Enum, EnumType
 from functools import partial
 from itertools import chain
 from types import CellType, NoneType
 from typing import Any, Final
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.messages import Claim
+from recovery.model.secrets import Secrets, is_secret, masked_urls
 from recovery.model.workflows.once_arguments import contents_of
 
 _DICTS: Final = (dict, defaultdict, OrderedDict, Counter)
@@ -76,19 +80,22 @@ class Snapshot:
         self._inputs = {name: _Input(value) for name, value in inputs.items()}
         self._positions: dict[str, dict[int, int]] = {}
         self._used: set[str] = set()
+        self._new_texts: list[str] = []
 
     def has_changed(self) -> bool:
         """Return whether anything in the inputs has changed since."""
         return any(each.changed_positions() for each in self._inputs.values())
 
-    def changes(self, bytes_max: int) -> str | None:
-        """Encode the changes. Return None if they are too large, or if a replay could not restore them."""
+    def changes(self, bytes_max: int, secrets: Secrets) -> str | None:
+        """Encode the changes. Return None if they are too large, add a secret, or a replay could not restore them."""
         for name, each in self._inputs.items():
             self._positions[name] = {id(part): at for at, part in enumerate(each.parts)}
         try:
             changed = ((name, at) for name, each in self._inputs.items() for at in each.changed_positions())
             containers = [self._encoded_container(name, at) for name, at in changed]
         except (_Unstorable, RecursionError):
+            return None
+        if any(masked_urls(secrets.masked(text)) != text for text in self._new_texts):
             return None
         digests = {name: self._inputs[name].digest() for name in sorted(self._used)}
         text = json.dumps({"digests": digests, "containers": containers}, separators=(",", ":"))
@@ -100,8 +107,14 @@ class Snapshot:
         digests = {name: each.digest() for name, each in self._inputs.items() if name in stored["digests"]}
         if digests != stored["digests"]:
             return False
-        for name, position, encoded in stored["containers"]:
-            _fill(self._inputs[name].parts[position], [self._decoded(member, name) for member in encoded])
+        try:
+            contents = [
+                [self._decoded(member, name) for member in encoded] for name, _, encoded in stored["containers"]
+            ]
+        except _Unstorable:  # A deploy has renamed an enum, or its member.
+            return False
+        for (name, position, _), members in zip(stored["containers"], contents, strict=True):
+            _fill(self._inputs[name].parts[position], members)
         return True
 
     def _encoded_container(self, name: str, position: int) -> list[object]:
@@ -112,7 +125,11 @@ class Snapshot:
         return [name, position, self._encoded_members(container, name)]
 
     def _encoded_members(self, container: object, name: str) -> list[object]:
-        return [self._encoded(member, name) for member in _members_of(container) or ()]
+        members = _members_of(container) or []
+        for key, value in _pairs(members) if isinstance(container, dict) else ():
+            if id(value) not in self._positions[name] and is_secret(key, value):
+                raise _Unstorable
+        return [self._encoded(member, name) for member in members]
 
     def _encoded(self, value: Any, name: str) -> object:
         # What was there before is only referred to. It keeps its identity, and a decrypted argument is not stored.
@@ -120,7 +137,12 @@ class Snapshot:
             return self._positions[name][id(value)]
         kind = type(value)
         if kind in _SCALARS and repr(_SCALARS[kind](str(value))) == repr(value):
+            self._new_texts.append(str(value))
             return [kind.__name__, str(value)]
+        if kind is datetime and type(value.tzinfo) is ZoneInfo and value.tzinfo.key:
+            return ["zoned", value.replace(tzinfo=None).isoformat(), value.fold, value.tzinfo.key]
+        if isinstance(value, Enum) and _enum_member(kind.__module__, kind.__qualname__, value.name) is value:
+            return ["enum", kind.__module__, kind.__qualname__, value.name]
         for other, positions in self._positions.items():
             if id(value) in positions:
                 self._used.add(other)
@@ -135,11 +157,24 @@ class Snapshot:
                 return self._inputs[name].parts[position]
             case ["part", other, position]:
                 return self._inputs[other].parts[position]
+            case ["zoned", text, fold, zone]:
+                return datetime.fromisoformat(text).replace(fold=fold, tzinfo=ZoneInfo(zone))
+            case ["enum", module, kind, member]:
+                return _enum_member(module, kind, member)
             case [kind, str(text)]:
                 return _PARSERS[kind](text)
         kind, content = encoded
         members = [self._decoded(member, name) for member in content]
         return dict(_pairs(members)) if kind == "dict" else tuple(members) if kind == "tuple" else members
+
+
+def _enum_member(module: str, name: str, member: str) -> Enum:
+    """Find a member of an enum. Stored names never cause an import."""
+    kind = getattr(sys.modules.get(module), name, None)
+    if not (isinstance(kind, EnumType) and member in kind.__members__):
+        raise _Unstorable
+    found: Enum = kind[member]
+    return found
 
 
 def _members_of(part: Any) -> list[Any] | None:

@@ -2,14 +2,17 @@
 
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal
+from enum import StrEnum
 from itertools import count
+from zoneinfo import ZoneInfo
 
 import pytest
 
-from recovery import CallFailed, Permanent, Retry, WrongState
+from recovery import CallFailed, InvalidEnvelope, Permanent, Retry, WrongState
 from recovery.model.failures import short_error
-from recovery.testing import run_claimable
+from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.steps import app_of, run_to_end, started
@@ -208,6 +211,42 @@ def test_11_37_a_replay_and_a_retry_restore_changes_to_dicts_and_lists(queue, is
     assert (seen, seen[0][1:]) == ([seen[0]] * 3, (True, True, 1))
 
 
+class Status(StrEnum):
+    PAID = "paid"
+
+
+def test_11_37_a_replay_restores_an_enum_and_a_time_zone(queue):
+    changes = {"status": Status.PAID, "at": datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))}
+
+    def handler(_, task):
+        order = {}
+        task.once(lambda: order.update(changes))
+        task.sleep(1)
+        return repr(order)
+
+    assert run_to_end(queue, app_of(request=handler)).result == repr(changes)
+
+
+@pytest.mark.parametrize("fault", ["other object", "changed object"])
+def test_11_25_the_object_of_a_method_counts_as_an_argument(queue, fault):
+    charged = []
+
+    @dataclass
+    class Order:
+        number: int
+
+        def charge(self):
+            charged.append(self.number)
+            self.number *= -1 if fault == "changed object" else 1
+
+    def handler(_, task):
+        for order in [Order(number) for number in (1, 2) if number not in charged]:
+            task.once(order.charge)
+            task.sleep(1)
+
+    assert (run_to_end(queue, app_of(request=handler)).state, charged) == ("failed", [1])
+
+
 def test_11_37_changes_are_not_restored_into_other_content(queue):
     numbers = count()
 
@@ -246,6 +285,74 @@ def test_11_37_a_changed_object_fails_until_the_code_is_mended(queue, end):
     mended = app_of(request=lambda _, task: checkout(_, task, is_mended=True), pay=effects.append)
     assert run_to_end(queue, mended, task.task_id).state == "done"
     assert effects == ["before", "discount", "after", "discount", {"cents": 15}]
+
+
+@pytest.mark.parametrize("is_call", [False, True], ids=["request", "call"])
+@pytest.mark.parametrize("difference", ["closure", "changed dict", "changed object"])
+def test_11_8_keep_steps_goes_on_after_a_harmless_difference(queue, difference, is_call):
+    effects = []
+    nonces = count()
+
+    def post(headers):
+        effects.append("post")
+        headers["Accept"] = "json"
+
+    def discount(cart):
+        effects.append("post")
+        cart.cents -= 5
+
+    def handler(_, task):
+        nonce = next(nonces)
+        match difference:
+            case "closure":
+                task.once(lambda: post({"nonce": nonce}))
+            case "changed dict":
+                task.named("post").once(post, {"nonce": nonce})
+            case "changed object":
+                task.once(discount, Cart(20))
+        task.sleep(1)
+
+    app = app_of(request=(lambda _, task: task.call("inner", {})) if is_call else handler, inner=handler)
+    task = run_to_end(queue, app)
+    assert (task.state, "--keep-steps" in task.reason) == ("failed", True)
+    warnings = str(queue.retry_warnings([task.task_id], keep_steps=True))
+    assert ("uses the stored result" in warnings, "repeats these steps" in warnings) == (True, False)
+    with pytest.raises(InvalidEnvelope, match="keep_steps"):
+        queue.retry(task.task_id, keep_steps=True, from_start=True)
+    assert (run_to_end(queue, app, task.task_id, keep_steps=True).state, effects) == ("done", ["post"])
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("Authorization", "Bearer {}"), ("link", "https://example.com/?token={}"), ("note", "It is from-the-payload.")],
+)
+def test_11_37_a_secret_that_a_step_adds_is_not_stored(queue, engine, name, text):
+    text = text.format("marked-value")
+
+    def handler(_, task):
+        task.once(lambda headers: headers.update({name: f"{text}!"}), {})
+        task.sleep(1)
+
+    task = run_request(queue, app_of(request=handler), queue.send("request", {"password": "from-the-payload"}).task_id)
+    assert (task.state, "made a secret" in task.reason) == ("failed", True)
+    with engine.connect() as connection:
+        assert text not in str(connection.exec_driver_sql("SELECT * FROM journal").all())
+
+
+@pytest.mark.slow
+def test_11_8_keep_steps_with_a_token(queue, remote):  # noqa: F811
+    effects = []
+
+    def handler(_, task):
+        task.once(lambda cart: effects.append(setattr(cart, "cents", 15)), Cart(20))
+        task.sleep(0)
+
+    task_id = remote.send("code", {}).task_id
+    Worker(remote, handler, queues=["code"]).run(drain=True)
+    assert "uses the stored result" in str(remote.retry_warnings([task_id], keep_steps=True))
+    retried = remote.retry(task_id, keep_steps=True)
+    Worker(remote, handler, queues=["code"]).run(drain=True)
+    assert (queue.task(retried.task_id).state, len(effects)) == ("done", 1)
 
 
 @pytest.mark.slow

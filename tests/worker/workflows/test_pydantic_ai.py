@@ -907,18 +907,22 @@ def test_11_35_the_messages_of_a_stream_can_pass_through_once(shop, ai):
 
 
 @only_sqlite
-def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai):
+@pytest.mark.parametrize("is_attribute", [False, True])
+def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai, is_attribute):
     agent = with_tools(ai, ai.agent(("add", {}), ("mail", {}), ("approve", {})))
     faults = ["tea"]
 
     @agent.tool
     def add(context: ai.library.RunContext) -> str:
         ai.events.append("add")
-        context.deps.extend(faults)
+        if is_attribute:
+            context.deps.items += len(faults)
+        else:
+            context.deps.extend(faults)
         return "added"
 
     async def handler(_, task):
-        return (await agent.run("Go.", deps=[])).output
+        return (await agent.run("Go.", deps=SimpleNamespace(items=0) if is_attribute else [])).output
 
     task = finished(shop, handler)
     assert ("the tool 'add', changed" in task.reason, shop.questions()) == (True, [])
