@@ -146,7 +146,7 @@ class _EncryptedField:
             value = validate(value)  # This adds the constraints that stand beside `Encrypted`.
         except ValidationError:
             value = validate(plain)  # While pydantic parses JSON, some types, such as Path, accept only their JSON.
-        value = restored(value, plain, details, "an encrypted value")[0]
+        value = restored(value, plain, details, self._reader, "an encrypted value")[0]
         _declare([list(part) for _, part in descendants(value) if isinstance(part, dict)])  # Keys can be data too.
         return value
 

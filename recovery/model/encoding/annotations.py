@@ -148,11 +148,29 @@ class Reader:
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
             return value
 
+    def ignores_extra(self, owner: Any) -> bool:
+        """Return whether the type of a model, a dataclass or a `TypedDict` in a value says `extra="ignore"`."""
+        if not isinstance(owner, dict):
+            return _says_ignore(type(owner))
+        # A dict does not know its `TypedDict`, so each one that has all of its keys must say so.
+        configs = [each.get("config", {}) for each in self._typed_dicts if owner.keys() <= each["fields"].keys()]
+        return {config.get("extra_fields_behavior") for config in configs} == {"ignore"}
+
+    @cached_property
+    def _typed_dicts(self) -> list[dict[str, Any]]:
+        parts = () if self._adapter is None else _schema_parts(self._adapter.core_schema)
+        return [part for part in parts if isinstance(part, dict) and part.get("type") == "typed-dict"]
+
     @cached_property
     def has_serializer(self) -> bool:
         """Whether `dump` has a serializer for some part of a value, which can make a large value small."""
         parts = () if self._adapter is None else _schema_parts(self._adapter.core_schema)
         return any(isinstance(part, dict) and "serialization" in part for part in parts)
+
+
+def _says_ignore(kind: type) -> bool:
+    config: Any = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    return bool(config.get("extra") == "ignore")
 
 
 def encryption_marks(described: object) -> list[EncryptionMark]:
@@ -404,7 +422,11 @@ def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
         hints = get_type_hints(kind, include_extras=True)
         members = {name: _for_pydantic(hint, (*inside, kind)) for name, hint in hints.items()}
         optional = {name: typing_extensions.NotRequired[members[name]] for name in kind.__optional_keys__}
-        return typing_extensions.TypedDict(kind.__name__, members | optional)  # type: ignore[operator]
+        new_type: Any = typing_extensions.TypedDict
+        equivalent = new_type(kind.__name__, members | optional)
+        if _says_ignore(kind):
+            equivalent.__pydantic_config__ = {"extra": "ignore"}
+        return equivalent
     origin = get_origin(kind)
     arguments = get_args(kind)
     converted = tuple(_for_pydantic(argument, inside) for argument in arguments)

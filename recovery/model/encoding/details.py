@@ -22,6 +22,7 @@ from zoneinfo import ZoneInfo
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.aliases import attribute_names, output_names
+from recovery.model.encoding.annotations import Reader
 from recovery.model.encoding.canonical import stored_json
 from recovery.model.encoding.members import SCALARS, encrypted_parts, members_of, with_members
 from recovery.model.encoding.unknown_fields import UnknownArgumentError, dropped_fields, is_field_name, restore_order
@@ -101,8 +102,8 @@ def joined(lists: list[tuple[Details | None, int]]) -> Details:
     return _of_items(items) | {"typed": any(details and details.get("typed") for details, _ in lists)}
 
 
-def restored(value: Any, plain: Any, details: Details, subject: str) -> tuple[Any, list[str]]:
-    """Give a value that was just parsed from `plain` its details. Also return the unknown keys that deserve a warning.
+def restored(value: Any, plain: Any, details: Details, reader: Reader, subject: str) -> tuple[Any, list[str]]:
+    """Give a value that `reader` has parsed from `plain` its details. Also return the unknown keys to warn about.
 
     Raises UnknownArgumentError, which names `subject`, if this worker lacks a time zone, or a field that was set.
     """
@@ -114,13 +115,19 @@ def restored(value: Any, plain: Any, details: Details, subject: str) -> tuple[An
     ]
     if not details.get("typed"):
         return value, [key for key, _ in dropped]
+    dropped = [(key, owner) for key, owner in dropped if not reader.ignores_extra(owner)]
     for key, owner in dropped:
-        config = getattr(type(owner), "model_config", None) or getattr(type(owner), "__pydantic_config__", {})
-        if config.get("extra") != "ignore":
+        if not _validates_raw_input(type(owner)):
             part = f"field {key!r}" if is_field_name(key) else "such field"
-            remedy = 'To run them without it, give the type the pydantic setting extra="ignore".'
+            remedy = 'If it was removed or is not needed, give its type the pydantic setting extra="ignore".'
             raise UnknownArgumentError(f"{part} in {subject}", remedy)
-    return value, []
+    return value, [key for key, _ in dropped]
+
+
+def _validates_raw_input(kind: type) -> bool:
+    """Return whether a type has a validator that sees all the keys, and so may have used those that are not fields."""
+    validators = getattr(getattr(kind, "__pydantic_decorators__", None), "model_validators", {})
+    return any(validator.info.mode in ("before", "wrap") for validator in validators.values())
 
 
 def _restored(value: Any, details: Details, unset_by_owner: dict[int, list[str]]) -> Any:

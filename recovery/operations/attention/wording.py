@@ -46,7 +46,8 @@ STEP_WARNINGS: Final = {
 NEEDS_OTHER_CODE: Final = (
     "Once a worker has the new code, it runs them within ten minutes. If the code is already the newest, add a removed "
     "parameter again with a default, or give a renamed function its old name as an alias. If the function has moved to "
-    "another queue, add the old one to its other_queues"
+    "another queue, add the old one to its other_queues. If a field was removed or is not needed, give its type the "
+    'pydantic setting extra="ignore"'
 )
 RESUMES: Final = "Fix the cause, and they resume by themselves"
 

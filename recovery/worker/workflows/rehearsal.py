@@ -16,7 +16,7 @@ from recovery.app.application import App
 from recovery.errors import Fenced
 from recovery.model import states
 from recovery.model.encoding.canonical import own_message_id
-from recovery.model.exchange import Action
+from recovery.model.exchange import Action, Declined
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Claim, Task
 from recovery.model.workflows.steps import DIFFERENCES, FIRST_STEP, Note, StepItem, step_title
@@ -197,6 +197,8 @@ def _prediction(task: Task, ending: Ending, replay: _DryReplay) -> Prediction:
     update = ending.update
     if replay.inconclusive_reason is not None:
         return Prediction(task, CANNOT_TELL, replay.inconclusive_reason)
+    if update is not None and update.declined is Declined.UNKNOWN:
+        return Prediction(task, FAILS, f"{update.reason}, so it would wait until it expires")
     if update is not None and update.action is Action.FAIL and update.failed_step is None:
         return Prediction(task, FAILS, ending.error or "")
     notes = [note for note in dict.fromkeys(replay.stored.notes) if note.kind in DIFFERENCES]

@@ -2,6 +2,7 @@
 
 import base64
 import random
+import typing
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field, fields, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -20,6 +21,7 @@ from recovery import App, InvalidEnvelope, Message, NextChunk, Permanent, Queue
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable, run_request, sent
 from recovery.worker import Worker
+from recovery.worker.workflows.rehearsal import FAILS, rehearse
 from tests.plugins.databases import only_sqlite
 from tests.plugins.service import ApiInThread
 
@@ -300,6 +302,19 @@ class NewRefund(Refund):
     cents: int | None = None
 
 
+class RenamedRefund(Refund):
+    amount: int
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def from_old_name(cls, data):
+        return {"order": data["order"], "amount": data["cents"]}
+
+
+def old_row(base, **config):
+    return pydantic.with_config(config)(base("OldRow", {"order": int}))
+
+
 OldRecord = make_dataclass("OldRecord", [("order", int)])
 NewRecord = make_dataclass("NewRecord", [("order", int), ("cents", int | None, None)])
 
@@ -312,6 +327,10 @@ NewRecord = make_dataclass("NewRecord", [("order", int), ("cents", int | None, N
         (Refund, NewRefund(order=7, cents=None), "pending"),
         (Refund, NewRefund(order=7), "done"),
         (TolerantRefund, NewRefund(order=7, cents=5), "done"),
+        (RenamedRefund, NewRefund(order=7, cents=5), "done"),
+        (old_row(TypedDict), NewRefund(order=7, cents=5), "pending"),
+        (old_row(TypedDict, extra="ignore"), NewRefund(order=7, cents=5), "done"),
+        (old_row(typing.TypedDict, extra="ignore"), NewRefund(order=7, cents=5), "done"),
         (OldRecord, NewRecord(7, 5), "pending"),
         (OldRecord, NewRecord(7), "done"),
     ],
@@ -328,6 +347,28 @@ def test_4_21_a_task_with_a_new_field_is_left_to_newer_workers(queue, is_handler
         queue.send(receiver(App(), list[type(value)], []).message([value]))
     run_claimable(queue, app)
     assert (sent(queue)[0].state, sent(queue)[0].attempts) == (state, int(state == "done"))
+
+
+def test_4_21_a_removed_field_is_predicted_and_gets_its_remedy(queue, caplog):
+    def release(kind):
+        def flow(task, refund: kind):
+            task.sleep(0)
+
+        app = App()
+        return app, app.task(flow, name="flow", steps=True)
+
+    before, flow = release(NewRefund)
+    task_id = queue.send(flow.message(NewRefund(order=7, cents=5))).task_id
+    Worker(queue, before).step()
+    after, _ = release(Refund)
+    (prediction,) = rehearse(queue, after)
+    assert prediction.outcome == FAILS
+    assert prediction.reason.endswith("'cents' in the argument 'refund' of 'flow', so it would wait until it expires")
+    Worker(queue, after).step()
+    (concern,) = [each for each in queue.overview().attention if each.kind == "function_unknown"]
+    for advice in (caplog.text, concern.sentence, queue.explain(task_id).next):
+        assert "was removed" in advice
+        assert 'extra="ignore"' in advice
 
 
 class Tagged(Refund):
