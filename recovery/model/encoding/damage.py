@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.aliases import output_names
 from recovery.model.encoding.members import descendants, json_objects
 from recovery.model.encoding.values import as_json, is_plain_json
+
+DAMAGED_CALL: Final = "The function has run, but the result for its workflow"
+"""The stored words by which a workflow knows that a call has failed only for its result."""
 
 
 def check_undamaged(result: Any, text: str, subject: str) -> None:
@@ -28,7 +31,8 @@ def _problems(result: Any, text: str) -> Iterator[str]:
     for path, data, owner in json_objects(json.loads(text), result):
         if isinstance(owner, Mapping):
             for kind in (type(key).__name__ for key in owner if not isinstance(key, str)):
-                yield f"the type of the {kind} keys at result{path}. Use str keys, or a list of pairs."
+                remedy = 'Use str keys, a list of pairs, or model_dump(mode="json") of a model.'
+                yield f"the type of the {kind} keys at result{path}. {remedy}"
         elif _lacks_own_fields(data, owner):
             kind = type(owner).__name__
             yield f"fields of the {kind} at result{path}. Annotate that field as {kind}, or use the base class."

@@ -9,7 +9,7 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, Field, SecretStr, SerializeAsAny
 
-from recovery import App, InvalidEnvelope
+from recovery import App, CallFailed, InvalidEnvelope
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable, run_request
 
@@ -97,3 +97,31 @@ def test_11_6_a_call_that_is_finished_by_hand_is_checked_too(open_queue):
     run_claimable(queue, app)
     with pytest.raises(InvalidEnvelope, match="would lose the SecretStr"):
         queue.finish(queue.claim("w", ["accounts"]), Account(password="c4n4ry"))
+
+
+@pytest.mark.parametrize("way", ["call", "call_all", "async"])
+def test_11_6_a_damaged_call_is_not_compensated(open_queue, way):
+    queue, app, undone = open_queue(principal="shop"), App(), []
+    results = [{"7": "paid"}, {7: "paid"}]
+    charge = app.task(lambda: results.pop(), name="charge")
+
+    def flow(task):
+        try:
+            task.call(charge.message()) if way == "call" else task.call_all([charge.message()])
+        except CallFailed:
+            undone.append(way)
+
+    async def async_flow(task):
+        try:
+            await task.call(charge.message())
+        except CallFailed:
+            undone.append(way)
+
+    message = app.task(async_flow if way == "async" else flow, name="flow", steps=True).message()
+    task = run_request(queue, app, queue.send(message).task_id)
+    assert (task.state, task.attempts, undone) == ("failed", 1, [])
+    assert "The function has run" in task.reason
+    assert 'model_dump(mode="json")' in task.reason
+    queue.retry(task.task_id)
+    run_claimable(queue, app)
+    assert (queue.task(queue.task(task.task_id).retried_as).state, undone) == ("done", [])
