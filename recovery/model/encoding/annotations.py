@@ -227,6 +227,8 @@ def lost_field(model: Any, plain: Any) -> str | None:
         if (difference := next(lost, None)) is None:
             return None
         path = difference.path[1:] if difference.path.startswith(".") else ""
+        if difference.loss is not None:
+            return f"{difference.path.removeprefix('.')}, which {difference.loss.value}"
     except MismatchError as mismatch:
         path = next((name for name in field_names(model) or () if name in mismatch.fields.split(", ")), "")
     except Exception:  # noqa: BLE001 - a validator may raise anything, and quote the value

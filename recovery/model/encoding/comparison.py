@@ -21,7 +21,10 @@ class Loss(Enum):
 
     ZONE = "loses its time zone, and keeps only the offset. To keep the zone, use zoneinfo.ZoneInfo"
     ENUM = "arrives as the value of its enum. Annotate it with the enum, or send its .value"
-    PRIVATE = "is a private attribute, which JSON does not keep. Make it a field, or reset it to its default"
+    PRIVATE = (
+        "is a private attribute, which JSON does not keep. Make it a field, or reset it to its default. If it need not "
+        "arrive, use functools.cached_property or PrivateAttr(default_factory=...)"
+    )
 
 
 class Change(NamedTuple):

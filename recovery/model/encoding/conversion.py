@@ -162,7 +162,7 @@ class LooseConversion(Conversion):
             return data.decode()
         raise InvalidEnvelope(
             f"{self._field} has bytes that are not text in UTF-8. Annotate them as bytes in an argument, or as "
-            "pydantic.Base64Bytes in a result.",
+            "pydantic.Base64Bytes in a result. Convert a memoryview with bytes().",
             field=self._field,
         )
 

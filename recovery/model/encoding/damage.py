@@ -25,8 +25,8 @@ def _problems(result: Any, text: str) -> Iterator[str]:
     for path, part in descendants(result):
         if hasattr(type(part), "get_secret_value") and part.get_secret_value() and json.dumps(str(part)) in text:
             yield (
-                f"the {type(part).__name__} at result{path}. Annotate that field with Encrypted, from "
-                "recovery.integrations.encryption, or leave it out."
+                f"the {type(part).__name__} at result{path}. Put it in a model's field that is annotated with "
+                "Encrypted, from recovery.integrations.encryption, or leave it out."
             )
     for path, data, owner in json_objects(json.loads(text), result):
         if isinstance(owner, Mapping):

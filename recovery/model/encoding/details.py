@@ -2,7 +2,7 @@
 
 Details are stored beside the payload, and are no part of a message's identity. They are a JSON object with any of:
 
-- `zone`: the name of a datetime's time zone.
+- `zone`: the name of the time zone of a datetime or a time.
 - `unset`: the keys of the fields that the sender has not set.
 - `fields`: the details of a model's or a dict's members, by key.
 - `items`: the details of each item of a collection, or just one for all of them.
@@ -15,7 +15,7 @@ before revision 0030, which sorts the keys of annotated dicts.
 from __future__ import annotations
 
 from dataclasses import MISSING, fields, is_dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from itertools import cycle, islice
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -45,7 +45,7 @@ def details_of(value: Any, plain: Any) -> Details:
 def _details(value: Any, levels: int, encrypted_ids: set[int]) -> Details:
     if type(value) in SCALARS or levels < 0 or id(value) in encrypted_ids:
         return {}
-    if isinstance(value, datetime):
+    if isinstance(value, datetime | time):
         return {"zone": value.tzinfo.key} if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key else {}
     members = members_of(value)
     if isinstance(members, list):
@@ -133,6 +133,9 @@ def _validates_raw_input(kind: type) -> bool:
 def _restored(value: Any, details: Details, unset_by_owner: dict[int, list[str]]) -> Any:
     if isinstance(value, datetime):
         return _in_zone(value, details["zone"]) if "zone" in details else value
+    if isinstance(value, time) and "zone" in details:
+        zone = _zone(details["zone"])
+        return value.replace(tzinfo=zone) if value.utcoffset() == zone.utcoffset(None) else value
     if unset := details.get("unset"):
         unset_by_owner[id(value)] = unset
         names = attribute_names(type(value))
@@ -148,13 +151,17 @@ def _restored(value: Any, details: Details, unset_by_owner: dict[int, list[str]]
     return value
 
 
+def _zone(name: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(name)
+    except (KeyError, OSError, ValueError):
+        raise UnknownArgumentError("time zone for a datetime", "Install or upgrade the package tzdata.") from None
+
+
 def _in_zone(moment: datetime, name: str) -> datetime:
     if moment.tzinfo is None or moment.tzinfo is UTC or isinstance(moment.tzinfo, ZoneInfo):
         return moment  # A validator has converted it. pydantic itself has another class for offsets.
-    try:
-        zone = ZoneInfo(name)
-    except (KeyError, OSError, ValueError):
-        raise UnknownArgumentError("time zone for a datetime", "Install or upgrade the package tzdata.") from None
+    zone = _zone(name)
     # `astimezone` would change the hour of a time that daylight saving skips.
     choices = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
     return next((each for each in choices if each.utcoffset() == moment.utcoffset()), None) or moment.astimezone(zone)

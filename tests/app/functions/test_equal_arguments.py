@@ -57,7 +57,7 @@ def described(value):
         return type(value), sorted(map(repr, map(described, value)))
     if isinstance(value, list | tuple | deque):
         return type(value), list(map(described, value))
-    if isinstance(value, datetime):
+    if isinstance(value, datetime | time):
         return value.isoformat(), getattr(value.tzinfo, "key", None)
     return type(value), value
 
@@ -252,9 +252,9 @@ def test_4_20_a_changed_private_attribute_is_refused(queue):
     order = Order(cents=250)
     assert arrival(queue, Order, order)._euros == 2.5
     order._discount = 10
-    with pytest.raises(InvalidEnvelope, match=r"data\[0\]\._discount is a private attribute"):
+    with pytest.raises(InvalidEnvelope, match=r"data\[0\]\._discount is a private attribute.*cached_property"):
         receiver(App(), list[Order], []).message([order])
-    with pytest.raises(InvalidEnvelope, match="_discount"):
+    with pytest.raises(InvalidEnvelope, match=r"_discount.*default_factory"):
         queue.send("q", order)
 
 
@@ -288,6 +288,51 @@ def test_4_20_other_serializers_stay():
     assert receiver(App(), shouted, []).message("a").payload["data"] == "a"
     model = pydantic.create_model("Model", password=(Hidden, ...))
     assert receiver(App(), model, []).message(model(password="ab")).payload["data"] == {"password": "enc:ba"}
+
+
+Tags = Annotated[
+    list[str],
+    pydantic.BeforeValidator(lambda tags: tags.split(",") if isinstance(tags, str) else tags),
+    pydantic.PlainSerializer(",".join),
+]
+Size = Enum("Size", {"BIG": "big"}, type=str)
+SizeByName = Annotated[
+    Size,
+    pydantic.BeforeValidator(lambda size: Size.__members__.get(size, size)),
+    pydantic.PlainSerializer(lambda size: size.name),
+]
+Opening = pydantic.create_model("Opening", at=(time, ...), code=(Hidden, ...))
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Tags, ["a", "b"]),
+        (dict[str, Tags], {"tags": ["a", "b"]}),
+        (SizeByName, Size.BIG),
+        (time, NINE.timetz()),
+        (time, time(9, tzinfo=ZoneInfo("UTC"))),
+        (list[Opening], [Opening(at=NINE.timetz(), code="ab")]),
+    ],
+)
+def test_4_20_joined_lists_named_members_and_zoned_times_arrive(queue, kind, value):
+    assert described(arrival(queue, kind, value)) == described(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "text"),
+    [
+        (tuple[Tags, Hidden], (["a", "b"], "c"), r"data\[1\] stored as plain text.*If it is no secret"),
+        (str | bytes, b"abc", "this bytes would arrive as str"),
+        (bytes | str, "abc", "this str would arrive as bytes"),
+        (bytes | dict, PNG, "this bytes would arrive as dict"),
+        (bytes, memoryview(PNG), "Convert a memoryview"),
+    ],
+)
+def test_4_20_a_refusal_says_what_is_wrong(kind, value, text):
+    with pytest.raises(InvalidEnvelope, match=text):
+        receiver(App(), kind, []).message(value)
 
 
 class Refund(pydantic.BaseModel):

@@ -46,6 +46,7 @@ class Credits:
 
 DAMAGED = [
     ([Account(password="c4n4ry")], "the SecretStr at result[0].password"),
+    (SecretStr("c4n4ry"), "the SecretStr at result. Put it in a model's field"),
     ({7: 1500}, "the type of the int keys at result."),
     ({"c4n4ry": Credits({7: 1})}, "int keys at result[...].cents"),
     ({date(2030, 1, 2): 1}, "date keys"),
