@@ -55,6 +55,8 @@ def _masked_event(event: Any, hint: Any) -> Any:
 
     _, error, _ = hint.get("exc_info") or (None, None, None)
     own_text = str(error) if error is not None and has_own_text(error) else None
+    if "exception" not in event and "type" not in event:
+        event.setdefault("threads", {"values": []})  # Sentry would add a stack with its variables afterwards.
     for part in event.keys() & {"exception", "threads"}:
         for each in event[part]["values"]:
             for frame in (each.get("stacktrace") or {}).get("frames", ()):

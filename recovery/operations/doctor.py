@@ -17,7 +17,7 @@ from recovery.model.encoding.encrypted import CIPHERTEXT, SECRET_KEY, Encryption
 from recovery.model.overview import EVENT_LATE, QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.repositories.sql.common import joined_by_number
-from recovery.repositories.sql.excerpts import or_excerpt
+from recovery.repositories.sql.large_values import or_excerpt
 from recovery.repositories.sql.queries import UNREADABLE, decoded
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.unit import Unit

@@ -18,6 +18,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 from recovery import Queue, StatementFailed, open_engine
 from recovery.storage.backends import compiled
 from recovery.storage.callers import sqlalchemy_internals as internals
+from recovery.storage.callers.orm_sessions import has_application_code
 from tests.migrations.samples import run_script
 from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_sqlite
@@ -45,7 +46,8 @@ def test_every_private_name_is_listed():
 
 
 def test_every_listed_part_names_a_test_of_this_file():
-    listed = {row.split("|")[-2].strip(" `") for row in SECTION.splitlines() if row.startswith("| `")}
+    rows = SECTION.partition("## Private Alembic")[0].splitlines()
+    listed = {row.split("|")[-2].strip(" `") for row in rows if row.startswith("| `")}
     assert listed
     assert listed <= set(globals())
 
@@ -109,11 +111,11 @@ def test_observers(database_url, caplog, event):
 def test_listeners():
     engine = sa.create_engine("sqlite://")
     with engine.connect() as connection, Session(connection) as session:
-        assert not (internals.has_begin_listener(connection) or session.dispatch.do_orm_execute)
+        assert not (internals.has_begin_listener(connection) or has_application_code(session.dispatch.do_orm_execute))
         sa.event.listen(connection, "begin", lambda _: None)
         sa.event.listen(session, "do_orm_execute", lambda _: sa.engine.result.null_result())
         assert internals.has_begin_listener(connection)
-        assert session.dispatch.do_orm_execute
+        assert has_application_code(session.dispatch.do_orm_execute)
         assert session.execute(sa.text("not SQL")).all() == []
     engine.dispose()
 

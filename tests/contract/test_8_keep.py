@@ -297,8 +297,7 @@ def test_8_22_a_workflow_with_a_warning_stays(queue, clock, stored_after):
     people = ["ada", "bob"]
 
     def payroll(_payload, task):
-        task.once(str.upper, people.pop())
-        task.sleep(1)
+        task.sleep(1) if people.pop() == "bob" else None  # The replay does not reach its step.
 
     task_id = queue.send("default", {}, **SHORT).task_id
     for _ in range(2):

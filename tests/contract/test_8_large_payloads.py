@@ -12,7 +12,7 @@ from recovery import App, InvalidEnvelope, Message, Queue
 from recovery.model.excerpts import LARGE_CHARACTERS, Reading, reading
 from recovery.operations import move
 from recovery.operations.maintenance import purge_tasks
-from recovery.repositories.sql import excerpts
+from recovery.repositories.sql import large_values
 from recovery.storage.moves import streams
 from recovery.storage.schema import tables
 from recovery.testing import run_claimable, run_request
@@ -31,7 +31,7 @@ def queue(open_queue):
 @pytest.fixture
 def batches_of_three(monkeypatch):
     """Three large payloads fill a batch."""
-    for module in (excerpts, move):
+    for module in (large_values, move):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1_000_000)
 
 

@@ -373,6 +373,7 @@ def test_8_8_fences_go_on_after_a_purge(queue, clock):
     claim = queue.claim("w")
     queue.cancel(claim.task_id)
     delivery = queue.claim_reply("d")
+    queue.settle(delivery, delivered=True)  # A reply that is still being tried would keep its task.
     clock.advance(MONTH)
     assert queue.purge() == 1
     assert queue.receive(old, AUTH).duplicate is False

@@ -121,14 +121,20 @@ def own_queue(engine: sa.Engine, clock: ManualClock) -> Iterator[Any]:
 
 
 @pytest.fixture
-def unchanged(engine: sa.Engine) -> Callable[[], contextlib.AbstractContextManager[None]]:
-    """A context that fails if anything in the database is different afterwards."""
+def unchanged(engine: sa.Engine) -> Callable[..., contextlib.AbstractContextManager[None]]:
+    """A context that fails if anything in the database is different afterwards.
+
+    With `may_stop`, the lease of a cancelled task may end (clause 5.15).
+    """
 
     @contextlib.contextmanager
-    def compare() -> Iterator[None]:
+    def compare(*, may_stop: bool = False) -> Iterator[None]:
         before = _contents(engine)
         yield
-        assert _contents(engine) == before
+        after = _contents(engine)
+        if may_stop and after != before:
+            before["journal"] = [row for row in before["journal"] if "'stopping'" not in row]
+        assert after == before
 
     return compare
 

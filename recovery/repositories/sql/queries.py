@@ -16,7 +16,7 @@ from recovery.model.messages import Claim, Task
 from recovery.model.options import PRIORITY_MAX, STORED_OPTIONS
 from recovery.repositories.sql.common import by_number, first_by, is_among, joined_by_number
 from recovery.repositories.sql.entries import RESOLVE, SUPERSEDED, TASK
-from recovery.repositories.sql.excerpts import COPIED_COLUMNS, PAYLOAD, RESULT, is_excerpt_of, size_of
+from recovery.repositories.sql.large_values import COPIED_COLUMNS, PAYLOAD, RESULT, is_excerpt_of, size_of
 from recovery.repositories.sql.limits.budgets import budget_column, cost_columns, rounded
 from recovery.repositories.sql.rows import ClaimableRow, MessageRow, StoredTaskRow
 from recovery.storage.backends.sql import is_same, json_values, unindexed_number, unindexed_text

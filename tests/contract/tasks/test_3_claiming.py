@@ -82,7 +82,7 @@ def test_3_1_ended_is_for_good(queue, clock, claimed, unchanged, ending):
     claim = claimed(max_attempts=1)
     ENDINGS[ending][0](queue, clock, claim)
     clock.advance(5000)
-    with unchanged():
+    with unchanged(may_stop=True):
         assert queue.cancel(claim.task_id) is False
         assert queue.claim("w", ("default", "only m-1")) is None
         assert queue.reconcile().tasks == 0

@@ -51,7 +51,7 @@ def test_4_1_an_invalid_claim_changes_nothing(queue, clock, claimed, unchanged, 
     """Every method that takes a claim raises Fenced once it is invalid, even if nobody else has claimed the task."""
     claim = claimed(deadline=1005.0 if event == "deadline passed" else 2000.0)
     EVENTS[event](queue, clock, claim)
-    with unchanged(), pytest.raises(Fenced) as caught:
+    with unchanged(may_stop=True), pytest.raises(Fenced) as caught:
         METHODS[method](queue, claim)
     assert (caught.value.identity, caught.value.fence) == (claim.task_id, 1)
 

@@ -21,6 +21,7 @@ LEFT_OUT = {
     ("testing", "# test_orders.py"): "is a test, with a manual clock and no worker process",
     ("testing", "# test_shop.py"): "is a test, with a manual clock and no worker process",
     ("testing", "def refund"): "is a test, with a manual clock and no worker process",
+    ("workflows", "bank.CardDeclined"): "is a fragment of a function, which the tests of clause 11.36 run",
     ("workflows", "cat > merge"): "runs four programs for each request, which would take too long",
 }
 

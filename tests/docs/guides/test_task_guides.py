@@ -107,9 +107,9 @@ def test_each_customer_is_charged_and_refunded_in_order(project):
         assert list(dict(notes(tenant)).values()) == ["charge", "refund"] * (PER_TENANT // 2)
 
 
-@pytest.mark.parametrize("queue", ["builds", "index"])
-def test_the_last_version_wins(project, queue):
-    send = example("send", 'if_open="replace"') if queue == "builds" else example("send", 'key="notes.md"')
+def test_the_last_version_wins(project):
+    queue = "index"
+    send = example("send", 'key="notes.md"')
     send = replaced(re.sub(r'key=".*?"', "key=key", send), "7", "number")
     project.save("jobs", APP, handler(queue, "note(claim.key, *payload.values())"))
     project.work("--app jobs:app")

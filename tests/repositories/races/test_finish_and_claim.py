@@ -110,7 +110,7 @@ def test_5_14_it_claims_only_if_it_beats_the_cancel(queue, rival, call, finishin
         assert (claim is Fenced) == is_cancelled
         expected = ["cancelled", "pending"] if is_cancelled else ["done", "running"]
         assert [queue.task(task_id).state for task_id in (first, second)] == expected
-        queue.cancel(second)
+        queue.cancel(second) if is_cancelled else queue.finish(claim, 1)
 
 
 @in_rounds

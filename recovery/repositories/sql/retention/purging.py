@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.repositories.sql.common import Sql, among_parameter, is_among, joined_by_number
 from recovery.repositories.sql.entries import DATABASE, RESTORE, RETENTION, JournalEntrySql
-from recovery.repositories.sql.excerpts import ExcerptSql, or_excerpt
+from recovery.repositories.sql.large_values import ExcerptSql, or_excerpt
 from recovery.repositories.sql.locking import NOT_RESUMABLE, TaskLeases
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position

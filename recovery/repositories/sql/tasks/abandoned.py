@@ -20,7 +20,7 @@ from recovery.model.inputs.new_messages import HOOK_PREFIX, NewMessage, message_
 from recovery.model.messages import FUNCTION_KEY, QUESTION_ATTEMPTS, ExtendableAttempts, function_of
 from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import CANCEL, HOOK, RESOLVE, RETRY, JournalEntrySql
-from recovery.repositories.sql.excerpts import or_excerpt
+from recovery.repositories.sql.large_values import or_excerpt
 from recovery.repositories.sql.locking import TaskLeases
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from recovery.model.workflows.steps import StepKind, step_order
 from recovery.repositories.sql.common import Sql, by_number
 from recovery.repositories.sql.entries import comment_of
-from recovery.repositories.sql.excerpts import or_excerpt
+from recovery.repositories.sql.large_values import or_excerpt
 from recovery.repositories.sql.retries.retry_plans import StepRow
 
 TEXT_CHARACTERS: Final = 200
