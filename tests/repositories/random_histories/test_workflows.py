@@ -88,7 +88,7 @@ class WaitingWalk(Walk):
                 "wait_for": lambda name: [
                     {"name": name, "payload": task.wait_for(name, sender=WORKER, expires_in=QUESTION_SECONDS)}
                 ],
-                "once": lambda: task.once(float, drawn),
+                "once": lambda: task.once(lambda: drawn),
             }
             return [take[kind](*scripts) for kind, *scripts in payload["script"]]
 
