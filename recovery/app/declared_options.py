@@ -120,8 +120,10 @@ class _Template:
         return next((name for name in self.names if _plain(arguments[name]) is None), None)
 
     def as_lambda(self) -> str:
-        """Return the source of a function that fills in the template, even with None."""
-        return f"lambda {', '.join(dict.fromkeys(self.names))}: f{self._text!r}"
+        """Return the source of a function that fills in the template, or returns None if an argument is None."""
+        names = dict.fromkeys(self.names)
+        has_none = " or ".join(f"{name} is None" for name in names)
+        return f"lambda {', '.join(names)}: None if {has_none} else f{self._text!r}"
 
     def __call__(self, arguments: Mapping[str, Any]) -> str | None:
         values = {name: _plain(arguments[name]) for name in self.names}

@@ -203,7 +203,9 @@ def test_4_47_a_template_that_gives_no_key_raises_and_shows_a_function():
     with pytest.raises(InvalidEnvelope, match="export was not sent, because the argument project") as raised:
         by_template.message(7)
     advised = eval(str(raised.value).partition("such as: key=")[2].partition(". If")[0])
-    assert App().task(export, key=advised).message(7).key == "export:7:None"
+    by_advice = App().task(export, key=advised, if_open="skip")
+    assert [options_of(by_advice.message(*arguments)) for arguments in [(7,), (None, "plans")]] == [{}, {}]
+    assert by_advice.message(0, "plans").key == "export:0:plans"
 
 
 def test_4_47_a_function_may_return_a_number_or_an_enum_member():
