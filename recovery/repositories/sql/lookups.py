@@ -77,18 +77,19 @@ class LookupSql(Sql):
     def left_by_drain(self, queues: Sequence[str]) -> list[str]:
         """Return the ids of the tasks that a drain of these queues leaves open, or none if it has to go on.
 
-        It does not wait for extended attempts (clause 4.19), nor for the callers that wait for those. A blocked task
-        needs no check, because it waits behind one of the others.
+        It does not wait for the backoff before an extended attempt (clause 4.19), nor for the callers of such a task.
+        A blocked task needs no check, because it waits behind one of the others.
         """
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         is_in_queues = tasks.c.queue.in_(checked_names(queues, "queues"))
         is_pending = in_state(tasks, states.PENDING)
         is_extended = tasks.c.has_default_attempts.is_(None) & (tasks.c.attempts >= int(DEFAULT_MAX_ATTEMPTS))
-        awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_extended, is_running(tasks)))
+        is_put_off = is_extended & (tasks.c.available_at > NOW_ONCE)
+        awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_put_off, is_running(tasks)))
         if self.execute(sa.select(sa.or_(*awaited))).scalar():
             return []
-        left = sa.select(tasks.c.number, tasks.c.caller).where(is_pending, is_extended).cte(recursive=True)
+        left = sa.select(tasks.c.number, tasks.c.caller).where(is_pending, is_put_off).cte(recursive=True)
         left = left.union(sa.select(tasks.c.number, tasks.c.caller).where(tasks.c.number == left.c.caller))
         ids = sa.select(by_number(inbox.c.task_id, inbox, tasks), tasks.c.number.in_(sa.select(left.c.number)))
         is_suspended = is_parked(tasks) & in_state(tasks, states.SUSPENDED)

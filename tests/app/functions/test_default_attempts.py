@@ -68,6 +68,38 @@ def test_4_19_scheduled_tasks_and_plain_messages_keep_three(queue, app, mail, cl
     assert [(task.attempts, task.max_attempts) for task in sent(queue)] == [(1, 3), (1, 3)]
 
 
+@pytest.mark.parametrize(
+    ("options", "is_scheduled", "attempts"),
+    [({}, False, 10), ({"key": "a"}, False, 3), ({}, True, 3), ({"max_attempts": 5}, False, 3)],
+)
+@pytest.mark.slow
+def test_4_19_a_call_gets_ten_attempts_only_if_its_caller_does(queue, app, mail, options, is_scheduled, attempts):
+    @app.task(steps=True)
+    def inner(task):
+        task.call(mail.message())
+
+    @app.task(steps=True)
+    def outer(task):
+        task.call(mail.using(max_attempts=7).message(fails=False))
+        task.call(inner.message())
+
+    message = outer.using(**options).message()
+    if is_scheduled:
+        queue.add_schedule("daily", message, every=86_400)
+        queue.settings.clock.advance(86_400)
+    else:
+        queue.send(message)
+    run_claimable(queue, app)
+    first, *calls = sent(queue)
+    assert [call.max_attempts for call in calls] == [7, attempts, attempts]
+    for from_start in (False, True):  # The first retry retries the open calls, and the second makes new ones.
+        queue.cancel(first.task_id)
+        first = queue.task(queue.retry(first.task_id, from_start=from_start).task_id)
+        run_claimable(queue, app)
+        open_calls = [task for task in sent(queue) if task.ended_at is None and task.task_id != first.task_id]
+        assert [call.max_attempts for call in open_calls] == [attempts, attempts]
+
+
 def test_2_11_the_identity_keeps_three(queue, mail):
     message = mail.using(message_id="m").message()
     queue.send(message)
@@ -112,16 +144,42 @@ def test_4_19_a_drain_waits_for_three_default_attempts_and_for_all_named_ones(qu
 
 
 def test_4_19_a_drain_leaves_those_that_wait_for_such_a_task_and_its_retry(queue, app, mail):
-    @app.task(steps=True, key="order")
+    @app.task(steps=True)
     def order(task):
         task.call(mail.message())
 
     cancelled = queue.send(mail.message()).task_id
     queue.cancel(cancelled)
     queue.retry(cancelled)
-    queue.send_all([order.message()] * 2)
+    queue.send(order.message())
     Worker(queue, app).run(drain=True)
-    assert Counter(task.state for task in sent(queue)) == {"cancelled": 1, "pending": 2, "suspended": 1, "blocked": 1}
+    assert Counter(task.state for task in sent(queue)) == {"cancelled": 1, "pending": 2, "suspended": 1}
+
+
+def test_4_19_a_drain_runs_due_tasks_that_wait_only_for_a_rate_limit(queue, app, mail):
+    queue.send_all([mail.message(fails=False)] * 4)
+    for _ in range(3):
+        for claim in [queue.claim("earlier") for _ in range(4)]:
+            queue.fail(claim, "ConnectionError", delay=0)
+    assert [task.attempts for task in sent(queue)] == [3] * 4
+    queue.limit("default", rate="6/minute")
+    Worker(queue, app).run(drain=True)
+    assert [task.state for task in sent(queue)] == ["done"] * 4
+
+
+@pytest.mark.slow
+def test_4_19_a_drain_ends_although_a_pause_has_held_back_due_retries(queue, app, mail, clock):
+    queue.send_all([mail.message()] * 6)
+    Worker(queue, app).run(drain=True)
+    clock.advance(300)
+    queue.send(app.task(lambda: pausing.stop(), name="stop").using(delay=5).message())
+    pausing = Worker(queue, app, pause_after=2)
+    pausing.run()
+    assert min(task.attempts for task in sent(queue)[:6]) == 3
+    clock.advance(3_600)
+    before = [task.attempts for task in sent(queue)[:6]]
+    Worker(queue, app, pause_after=2).run(drain=True)
+    assert [(task.state, task.attempts) for task in sent(queue)[:6]] == [("pending", count + 1) for count in before]
 
 
 @pytest.mark.slow
