@@ -319,15 +319,18 @@ def test_attempts_without_a_result_share_their_statements(queue, engine, clock, 
 
 @pytest.mark.slow
 def test_8_7_purge_has_no_statement_for_each_task(queue, engine, clock):
-    queue.send_all([Message("default", {}) for _ in range(300)])
-    claims = queue.claim_batch("w", 300)
-    queue.finish_batch([(claim, 1) for claim in claims[:270]])
-    for claim in claims[270:]:
-        queue.cancel(claim.task_id)
-    clock.advance(2_592_000)
-    with statements(engine) as sent:
-        assert queue.purge() == 300
-    assert len(sent) < 28
+    def statements_to_purge(count):
+        queue.send_all([Message("default", {}) for _ in range(count)])
+        claims = queue.claim_batch("w", count)
+        queue.finish_batch([(claim, 1) for claim in claims[count // 10 :]])
+        for claim in claims[: count // 10]:
+            queue.cancel(claim.task_id)
+        clock.advance(2_592_000)
+        with statements(engine) as sent:
+            assert queue.purge() == count
+        return len(sent)
+
+    assert statements_to_purge(300) <= statements_to_purge(20) <= 30
 
 
 @pytest.mark.slow
