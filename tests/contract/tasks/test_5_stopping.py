@@ -151,3 +151,21 @@ def test_5_15_a_cancelled_task_cannot_send_its_next_run(shop, way):
     run_claimable(shop, way.app)
     assert refused == ["the task is cancelled"]
     assert [(task.key, task.state) for task in shop.tasks()] == [("feed:8", "done"), ("feed:7", "cancelled")]
+
+
+def test_5_15_a_cancelled_task_can_send_its_cleanup(shop, way):
+    events = []
+
+    @way.task(key="vm")
+    def teardown():
+        events.append("teardown")
+
+    @way.task(key="vm")
+    def build():
+        shop.cancel(queue="default", key="vm")
+        shop.send(teardown.message())
+        events.append("build")
+
+    shop.send(build.message())
+    run_claimable(shop, way.app)
+    assert events == ["build", "teardown"]
