@@ -1,6 +1,7 @@
 """A cancelled task has stopped before its successor starts (clause 5.15)."""
 
 import threading
+from contextvars import Context
 
 import pytest
 
@@ -135,13 +136,18 @@ def test_5_15_a_worker_renews_the_lease_until_its_thread_ends(shop, clock, monke
     assert events == ["old began", "old ended", "new began", "new ended"]
 
 
+def cancel_from_outside(shop, key):
+    assert Context().run(shop.cancel, queue="default", key=key)
+
+
 def test_5_15_a_cancelled_task_cannot_send_its_next_run(shop, way):
     refused = []
 
     @way.task(key="feed:{feed}")
     def poll(feed):
         if feed == 7:
-            shop.cancel(queue="default", key="feed:7")
+            cancel_from_outside(shop, "feed:7")
+            assert not shop.cancel(queue="default", key="feed:7")
             shop.send(poll.using(message_id="another key").message(8))
             with pytest.raises(Fenced) as raised:
                 shop.send(poll.using(delay=60).message(7))
@@ -162,10 +168,28 @@ def test_5_15_a_cancelled_task_can_send_its_cleanup(shop, way):
 
     @way.task(key="vm")
     def build():
-        shop.cancel(queue="default", key="vm")
+        cancel_from_outside(shop, "vm")
         shop.send(teardown.message())
         events.append("build")
 
     shop.send(build.message())
     run_claimable(shop, way.app)
     assert events == ["build", "teardown"]
+
+
+def test_5_15_a_task_that_cancels_by_its_own_key_can_send_its_next_run(shop, way):
+    runs = []
+
+    def plan(number):
+        shop.cancel(queue="default", key="user:7")
+        shop.send(remind.message(number))
+
+    @way.task(key="user:7", if_open="unique")
+    def remind(number):
+        runs.append(number)
+        if number < 3:
+            plan(number + 1)
+
+    plan(1)
+    run_claimable(shop, way.app)
+    assert runs == [1, 2, 3]
