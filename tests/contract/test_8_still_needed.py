@@ -1,6 +1,7 @@
 """Retention deletes nothing that is still needed (clauses 8.7 and 8.22)."""
 
 import pytest
+import sqlalchemy as sa
 
 from recovery import App, Message, Permanent
 from recovery.testing import run_claimable
@@ -30,11 +31,8 @@ def test_8_7_a_reply_that_was_tried_stays_until_it_is_settled(open_queue, clock,
 
 
 @pytest.mark.parametrize("options", [{}, {"keep": "1h", "reply_to": None}])
-@pytest.mark.parametrize("is_duplicate", [False, True])
 @pytest.mark.parametrize("through", ["database", pytest.param("token", marks=pytest.mark.slow)])
-def test_8_7_a_fixed_id_stays_as_long_as_the_request_that_sent_it(
-    open_queue, clock, request, options, is_duplicate, through
-):
+def test_8_7_a_fixed_id_stays_as_long_as_the_request_that_sent_it(open_queue, clock, request, options, through):
     queue = open_queue(principal="shop")
     shop = queue if through == "database" else request.getfixturevalue("remote")
     app = App(defaults=options)
@@ -46,8 +44,6 @@ def test_8_7_a_fixed_id_stays_as_long_as_the_request_that_sent_it(
         shop.send(charge.message())
         raise Permanent("The address is incomplete.")
 
-    if is_duplicate:
-        shop.send(charge.message())
     task_id = shop.send(complete.message()).task_id
     for days in (0, 20, 20):
         clock.advance(days * DAY)
@@ -78,3 +74,23 @@ def test_8_7_tasks_that_send_each_other_are_deleted_in_the_end(open_queue, clock
     clock.advance(31 * DAY)
     queue.purge()
     assert queue.count_tasks() == 0
+
+
+def test_8_7_duplicates_leave_nothing_behind(open_queue, clock, engine):
+    queue = open_queue(principal="shop")
+    app = App(defaults={"keep": "1h", "reply_to": None})
+    handle = app.task(lambda: None, name="handle")
+
+    @app.task
+    def poll():
+        queue.send(handle.using(message_id="item:7").message())
+
+    def entries_after_a_poll():
+        queue.send(poll.message())
+        run_claimable(queue, app)
+        clock.advance(DAY / 4)
+        queue.purge()
+        with engine.connect() as connection:
+            return connection.scalar(sa.select(sa.func.count()).select_from(queue.settings.tables.journal))
+
+    assert entries_after_a_poll() == entries_after_a_poll() == entries_after_a_poll()

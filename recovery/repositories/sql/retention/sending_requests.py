@@ -1,4 +1,4 @@
-"""Keeps a task with a fixed message id while a request that has sent it could send it again (clause 8.7)."""
+"""Keeps a task with a fixed message id while the request that first sent it could send it again (clause 8.7)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from recovery.repositories.sql.rows import Row
 from recovery.storage.clock import NOW
 
 SENT_BY: Final = "sent_by:"
-"""A subject prefix, followed by the id of a task that has sent this one. `reason` has that id too."""
+"""A subject prefix, followed by the id of the task that first sent this one. `reason` has that id too."""
 _AFTER_SENT_BY: Final = "sent_by;"
 
 
@@ -33,7 +33,7 @@ class SendingRequestSql(Sql):
     """Records which task has sent a message with a fixed id, and finds the messages that are still needed."""
 
     def record(self, messages: Sequence[NewMessage], numbers: Mapping[str, int]) -> None:
-        """Record the sending task of each stored message that has one, and a fixed id. A duplicate counts too."""
+        """Record the sending task of each newly stored message that has one, and a fixed id."""
         entry = {"fence": 0, "attempt": 0, "owner": "", "claimed_at": 0.0, "ended_at": 0.0}
         entries = [
             entry | {"number": numbers[each.task_id], "subject": SENT_BY + each.sent_by, "reason": each.sent_by}
@@ -41,7 +41,7 @@ class SendingRequestSql(Sql):
             if each.sent_by is not None and each.parent is None and each.has_own_id()
         ]
         if entries:
-            self.connection.execute(self.backend.insert_new(self.tables.journal, "number", "subject", "fence"), entries)
+            self.insert(self.tables.journal, entries)
 
     def needed(self, numbers: Sequence[int]) -> set[int]:
         """Of these tasks, which are about to be deleted, return those that must stay because of their senders."""
