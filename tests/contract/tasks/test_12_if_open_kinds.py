@@ -25,7 +25,7 @@ def states_after(request, open_queue):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(("function", "tenant"), [("charge", "a"), (None, "a"), ("index", "b"), ("index", None)])
+@pytest.mark.parametrize(("function", "tenant"), [("charge", "a"), (None, "a"), ("index", "b")])
 def test_12_14_other_work_with_the_key_stays(states_after, mode, function, tenant):
     other = message(function, tenant=tenant)
     assert states_after(other, other, message("index", mode, "a")) == ["pending", "blocked", "blocked"]
@@ -50,3 +50,10 @@ def test_12_14_a_task_of_its_kind_is_found_among_other_work(states_after, mode, 
 def test_12_14_a_debounce_does_not_overtake_other_work(states_after):
     index = message("index", "debounce")
     assert states_after(index, message("charge"), index, index) == ["pending", "blocked", "cancelled", "blocked"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("tenants", [("a", None), (None, "a")])
+def test_12_14_a_task_without_a_tenant_is_like_that_of_any_tenant(states_after, mode, tenants):
+    first, second = (message("index", mode, tenant) for tenant in tenants)
+    assert states_after(message("charge"), first, second).count("cancelled") == 1

@@ -59,7 +59,7 @@ class WaitingWalk(Walk):
             "key": key,
             "if_open": key and choose((None, None, "skip", "replace", "unique")),
             "priority": choose((0, 5)),
-            "tenant": key and choose((None, None, "acme")),
+            "tenant": key and choose((None, "acme", "bolt")),
         }
         deadline, payload = self.clock.now + choose((0, 5, 12, 40, 1000, 1000)), {"script": self.script()}
         return Envelope(f"m-{next(self.numbers)}", "agent-a", payload, deadline, choose((1, 3)), **options)

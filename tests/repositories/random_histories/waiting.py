@@ -70,9 +70,10 @@ class WaitingModel(Model):
         own = {"task_id": task_id, "received_at": self.now, "caller": caller, "number": len(self.tasks)}
         task = self.tasks[sent.message_id] = WaitingTask(max(self.now, available_at), state, sent=sent, **own)
         blocked = [other for other in line[1:] if not self.is_late(other)]
-        alike = [other for other in line if other.ended_at is None and other.sent.tenant == sent.tenant]
-        is_last_alike = blocked and blocked[-1].sent.tenant == sent.tenant
-        blocked = [other for other in blocked if other.sent.tenant == sent.tenant]
+        same_work = [other for other in line if len({other.sent.tenant, sent.tenant} - {None}) < 2]
+        alike = [other for other in same_work if other.ended_at is None]
+        is_last_alike = blocked and blocked[-1] in same_work
+        blocked = [other for other in blocked if other in same_work]
         if self.is_late(task):
             self.end(task, "expired", "deadline reached")
         elif (sent.queue, sent.payload.get("event")) in self.events:
