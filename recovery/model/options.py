@@ -57,6 +57,12 @@ def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
     return field(default=default, metadata={"option": Option(default, rule, description, **flags)})
 
 
+def _checked_aliases(aliases: object, name: str) -> tuple[str, ...]:
+    if not isinstance(aliases, list | tuple) or not all(isinstance(alias, str) for alias in aliases):
+        raise InvalidEnvelope(f"{name} must be a list of function names.", field=name)
+    return tuple(aliases)
+
+
 @dataclass(slots=True, eq=False, kw_only=True)
 class Options:
     """The validated options of a message."""
@@ -128,6 +134,14 @@ class Options:
         None,
         Rule(checked_hashes, {"type": "array", "items": {"type": "string"}, "maxItems": HASHES_MAX}),
         "Identifies an encrypted payload under each key. The Python client fills this in; leave it out otherwise.",
+        is_content=False,
+        is_stored=False,
+        is_shown=False,
+    )
+    aliases: tuple[str, ...] | None = option(
+        None,
+        Rule(_checked_aliases, {"type": "array", "items": {"type": "string"}}),
+        "The function's other names, for `if_open`. The Python client fills this in; leave it out otherwise.",
         is_content=False,
         is_stored=False,
         is_shown=False,

@@ -116,7 +116,8 @@ def checked_schedule(
                 f"{option} cannot be set on a schedule, because all its tasks would share the value. Leave it out.",
                 field=option,
             )
-    checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None, payload_hashes=None)
+    checked = listed_message(message, "message", settings)
+    checked = replace(checked, traceparent=None, carried=None, payload_hashes=None, aliases=None)
     checked.max_attempts = checked.unextended_attempts()  # A schedule skips its times while its last task is open.
     if checked.inherits_tenant:
         checked.tenant = None

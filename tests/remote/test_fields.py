@@ -21,6 +21,7 @@ SAMPLES = {
     "if_open": "skip",
     "tenant": "acme",
 }
+SAMPLES["aliases"] = ("old_name",)
 SAMPLES["carried"] = {"request_id": "r-1"}
 """A value for each option that does not take just any text or small number."""
 
@@ -48,7 +49,8 @@ def test_6_10_the_remote_queue_takes_and_uses_every_argument():
 def test_every_way_in_has_the_same_options_and_filters():
     """A field that is not declared as an option or a criterion would be dropped on the way to the service."""
     options = {*OPTIONS, "payload", "reply_to"}
-    assert names(Queue.send) == options - {"carried", "details", "payload_hashes"} | {"to", "message_id", "parent"}
+    filled_in = {"carried", "details", "payload_hashes", "aliases"}
+    assert names(Queue.send) == options - filled_in | {"to", "message_id", "parent"}
     assert {field.name for field in fields(Message)} == options | {"to", "message_id"}
     assert {field.name for field in fields(Envelope)} == options | {"queue", "message_id", "sender", "hops", "kind"}
     assert names(Queue.tasks) == {*CRITERIA, "newest", "limit", "after"}

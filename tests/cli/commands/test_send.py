@@ -132,6 +132,7 @@ def test_each_option_of_a_message_has_a_flag(command, database_url, left_out):
         "carried",
         "details",
         "payload_hashes",
+        "aliases",
     }
     flags = {name: flag for name, flag in FLAGS.items() if name not in left_out}
     ran = command.run("send", "--as", "me", *(word for flag in flags.values() for word in flag[:2]))

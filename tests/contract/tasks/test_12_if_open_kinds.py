@@ -2,7 +2,8 @@
 
 import pytest
 
-from recovery import Message
+from recovery import App, InvalidEnvelope, Message
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 
 MODES = ["skip", "replace", "unique", "debounce"]
 
@@ -57,3 +58,18 @@ def test_12_14_a_debounce_does_not_overtake_other_work(states_after):
 def test_12_14_a_task_without_a_tenant_is_like_that_of_any_tenant(states_after, mode, tenants):
     first, second = (message("index", mode, tenant) for tenant in tenants)
     assert states_after(message("charge"), first, second).count("cancelled") == 1
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("through", ["database", pytest.param("token", marks=pytest.mark.slow)])
+def test_12_14_a_renamed_function_recognizes_its_old_name(open_queue, request, mode, through):
+    shop = open_queue(principal="shop") if through == "database" else request.getfixturevalue("remote")
+    renamed = App().task(lambda: None, name="reindex", aliases=["index"], key="k", if_open=mode, delay=5)
+    shop.send_all([message("charge"), message("index", mode)])
+    shop.send(renamed.message())
+    assert shop.count_tasks(state="cancelled") == 1
+
+
+def test_12_14_aliases_must_be_a_list_of_names(open_queue):
+    with pytest.raises(InvalidEnvelope, match="aliases must be a list of function names"):
+        open_queue(principal="shop").send(Message("default", {}, aliases="index"))
