@@ -11,6 +11,7 @@ import random
 import time
 from collections import Counter, defaultdict
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass, field
 
 import sqlalchemy as sa
@@ -218,7 +219,7 @@ class World:
         if fault in ("is cancelled", "is overtaken"):
             self.queue.cancel(self.request)
         if fault == "is overtaken":
-            self.retry()
+            Context().run(self.retry)  # An operator does this, and not the cancelled task.
             self.overtaken = None if is_call else label
 
     # The history

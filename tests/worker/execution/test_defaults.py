@@ -196,7 +196,7 @@ def test_11_6_once_takes_every_result_and_a_call_every_function(queue):
 
     @app.task(steps=True)
     def request(task):
-        values = [task.once(download), task.once({1: b"a"}.values), task.once(dict, {1: range(2)})]
+        values = [task.once(download), task.once({1: b"a"}.values), task.once(dict, {"1": range(2)})]
         tomorrow = datetime.fromtimestamp(90_000, UTC)
         return [*values, task.call(mail.message(1), deadline=tomorrow), *task.call_all(map(mail.message, (2, 3)))]
 
