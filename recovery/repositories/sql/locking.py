@@ -15,7 +15,7 @@ from recovery.model.messages import Claim
 from recovery.model.validation import is_text_key
 from recovery.repositories.sql.common import among_parameter, is_among
 from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql
-from recovery.repositories.sql.leases import OVERDUE_MAX, Leases, fenced, rows_by_id, state_columns, with_time
+from recovery.repositories.sql.leases import Leases, fenced, rows_by_id, state_columns, with_time
 from recovery.repositories.sql.rows import IdentifiedTaskRow, NamedTaskRow, TaskRow
 from recovery.repositories.sql.stopping import StoppingSql
 from recovery.repositories.sql.unit import Unit
@@ -65,9 +65,8 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("task_ids", others))
         return {row.task_id: row for row in rows}
 
-    def lock_stopping_overdue(self) -> list[IdentifiedTaskRow]:
-        """Lock some stopping tasks whose lease has expired, skipping any that another transaction has locked."""
-        numbers = StoppingSql(self.unit).overdue()[:OVERDUE_MAX]
+    def lock_stopping(self, numbers: Sequence[int]) -> list[IdentifiedTaskRow]:
+        """Lock these stopping tasks, skipping any that another transaction has locked."""
         if not numbers:
             return []
         lock = _rows_by_number(self.tables, is_one=len(numbers) == 1)

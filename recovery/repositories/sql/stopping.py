@@ -3,17 +3,22 @@
 An ended task's row cannot have a lease, so a journal entry holds it. These entries share one number, which lets every
 claim find the expired ones by the primary key. `fence` is the task's number, and `ended_at` is the end of the lease.
 
+A workflow with a key is stopping for as long as its calls are. No worker renews its lease: whoever finds it expired
+looks at the calls. `reason` is the state in which the task was cancelled, and `claimed_at` is the time of the cancel.
+
 Lock a task before you change its entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.repositories.sql.common import Sql
+from recovery.model import states
+from recovery.repositories.sql.common import Sql, is_among
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables
@@ -26,9 +31,12 @@ class StoppingSql(Sql):
     """Keeps, renews and ends the leases of cancelled tasks."""
 
     def add(self, rows: Sequence[TaskRow]) -> None:
-        """Keep the leases of running tasks that are being cancelled."""
-        entry = {"number": STOPPING_NUMBER, "subject": STOPPING, "attempt": 0, "owner": "", "reason": ""}
-        entries = [entry | {"fence": row.number, "claimed_at": row.now, "ended_at": row.lease_until} for row in rows]
+        """Keep the leases of running tasks that are being cancelled. A suspended workflow gets a new one."""
+        entries = []
+        for row in rows:
+            lease_until = row.lease_until or row.now + self.settings.lease_seconds
+            entry = {"number": STOPPING_NUMBER, "subject": STOPPING, "attempt": 0, "owner": "", "reason": row.state}
+            entries.append(entry | {"fence": row.number, "claimed_at": row.now, "ended_at": lease_until})
         self.insert(self.tables.journal, entries)
 
     def renew(self, rows: Sequence[TaskRow], lease_until: float) -> None:
@@ -49,6 +57,44 @@ class StoppingSql(Sql):
     def overdue(self) -> Sequence[int]:
         """Return the numbers of the stopping tasks whose lease has expired."""
         return self.execute(with_expired_lease(self.tables)).scalars().all()
+
+    def workflows_above(self, numbers: Collection[int]) -> list[int]:
+        """Return the stopping workflows among these tasks, their callers, and so on. Lock nothing."""
+        if not numbers:
+            return []
+        journal = self.tables.journal
+        is_wanted = is_among(journal.c.fence, "numbers", is_one=False)
+        stopping = sa.select(journal.c.fence).where(
+            *_is_lease(journal), journal.c.reason == states.SUSPENDED, is_wanted
+        )
+        return list(self.execute(stopping, numbers=json.dumps(self._top_callers(numbers))).scalars())
+
+    def with_running_calls(self, rows: Sequence[TaskRow]) -> list[TaskRow]:
+        """Return those of these tasks that have a key, and a call at any level that is open or stopping."""
+        keyed = [row for row in rows if row.key is not None]
+        if not keyed:
+            return []
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
+        own = inbox.alias("own")
+        roots = sa.select(sa.func.coalesce(own.c.root, own.c.number))
+        roots = roots.where(own.c.number.in_([row.number for row in keyed]))
+        may_run = tasks.c.ended_at.is_(None) | is_stopping(self.tables, tasks.c.number)
+        caller = sa.select(tasks.c.caller).where(tasks.c.number == inbox.c.number, may_run).scalar_subquery()
+        callers = sa.select(caller).select_from(inbox).where(inbox.c.root.in_(self.execute(roots).scalars().all()))
+        waiting = set(self._top_callers(set(self.execute(callers).scalars()) - {None}))
+        return [row for row in keyed if row.number in waiting]
+
+    def _top_callers(self, numbers: Collection[int]) -> list[int]:
+        """Follow the callers of these tasks up to the tasks that have none. Only those can have a key."""
+        tasks = self.tables.tasks
+        callers = sa.select(tasks.c.number, tasks.c.caller).where(is_among(tasks.c.number, "numbers", is_one=False))
+        tops: list[int] = []
+        while numbers:
+            rows = self.execute(callers, numbers=json.dumps(list(numbers))).all()
+            tops += [row.number for row in rows if row.caller is None]
+            numbers = {row.caller for row in rows if row.caller is not None}
+        return tops
 
     def forget_deleted(self) -> None:
         """Delete the leases whose task is gone. A process of an earlier release purges a task without its lease."""

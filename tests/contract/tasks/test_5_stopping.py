@@ -193,3 +193,37 @@ def test_5_15_a_task_that_cancels_by_its_own_key_can_send_its_next_run(shop, way
     plan(1)
     run_claimable(shop, way.app)
     assert runs == [1, 2, 3]
+
+
+def workflow_with_claimed_call(queue):
+    """Run a keyed workflow until a call two levels down is claimed. Return the workflow's id, and that claim."""
+    app = App()
+    render = App().task(lambda: None, name="render", queue="renders")
+    inner = app.task(lambda task: task.call(render.message()), name="inner", steps=True)
+    build = app.task(lambda task: task.call(inner.message()), name="build", steps=True, key="k")
+    workflow = queue.send(build.message())
+    run_claimable(queue, app)
+    return workflow.task_id, queue.claim("w", ["renders"])
+
+
+@pytest.mark.parametrize("chain", [False, True])
+@pytest.mark.parametrize("end", ["release", "expiry", "released before"])
+def test_5_15_a_workflow_keeps_its_key_until_its_calls_have_stopped(open_queue, clock, end, chain):
+    queue = open_queue(principal="shop")
+    workflow, claim = workflow_with_claimed_call(queue)
+    successor = queue.send("default", {}, key="k")
+    if end == "released before":
+        queue.release(claim)
+    queue.cancel(workflow, chain=chain)
+    if end != "released before":
+        for _ in range(3):
+            clock.advance(9)
+            queue.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW)]))
+            assert queue.claim("other") is None
+    if end == "release":
+        with pytest.raises(Fenced):
+            queue.release(claim)
+    elif end == "expiry":
+        clock.advance(10)
+        queue.reconcile()
+    assert queue.task(successor.task_id).state == "pending"

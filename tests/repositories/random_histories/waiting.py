@@ -40,6 +40,7 @@ class WaitingTask(Task):
     caller: object = field(default=None, repr=False, compare=False)
     retry: object = None
     is_retry: bool = False
+    was_cancelled_in_call: bool = False
     steps: list = field(default_factory=list)
 
     def latest(self):
@@ -58,8 +59,18 @@ class WaitingModel(Model):
         return [task for task in self.tasks.values() if task.ended_at is None]
 
     def line(self, sent):
-        tasks = [task for task in self.tasks.values() if task.ended_at is None or task.stopping_until is not None]
-        return [task for task in tasks if sent.key and (task.sent.queue, task.sent.key) == (sent.queue, sent.key)]
+        tasks = [task for task in self.tasks.values() if (task.sent.queue, task.sent.key) == (sent.queue, sent.key)]
+        return [task for task in tasks if sent.key and (self.may_run(task) or self.waits_for_calls_to_stop(task))]
+
+    def may_run(self, task):
+        return task.ended_at is None or task.stopping_until is not None
+
+    def has_running_calls(self, caller):
+        calls = [task for task in self.tasks.values() if task.caller is caller]
+        return any(self.may_run(call) or self.has_running_calls(call) for call in calls)
+
+    def waits_for_calls_to_stop(self, task):
+        return task.was_cancelled_in_call and self.has_running_calls(task)
 
     def open_calls(self, caller):
         return [task for task in self.open() if task.caller is caller]
@@ -159,8 +170,10 @@ class WaitingModel(Model):
         return None
 
     def cancel(self, task):
+        was_suspended = task.latest().state == "suspended"
         is_cancelled = super().cancel(task.latest())
         if is_cancelled:
+            task.latest().was_cancelled_in_call = was_suspended
             self.cancel_calls(task.latest())
         return is_cancelled
 

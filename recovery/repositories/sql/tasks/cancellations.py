@@ -182,6 +182,7 @@ class CancellationSql(Sql):
         """
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
+        self.endings.end_stopping_workflows(callers)
         return suspended_among(rows)
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> list[TaskRow] | None:
@@ -193,7 +194,9 @@ class CancellationSql(Sql):
         name = self.lookups.actor(task_id, by)
         if not (numbers := self._open_descendants(task_id)):
             return None
-        return self.endings.cancel_rows(self.callers.lock_open(numbers), name, why)
+        rows = self.endings.cancel_rows(self.callers.lock_open(numbers), name, why)
+        self.endings.end_stopping_workflows({row.caller for row in rows if row.caller is not None})
+        return rows
 
     def _open_descendants(self, task_id: str) -> list[int]:
         """Return the numbers of the open tasks to cancel: the original task, its retries, and their descendants."""
