@@ -28,6 +28,7 @@ from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retries.put_off import is_put_off, of_last_attempt
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.schedules.declarations import DeclarationSql, is_live
+from recovery.repositories.sql.stopping import StoppingSql
 from recovery.repositories.sql.tasks.lists import function_name, has_state
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.questions import is_open_question
@@ -170,6 +171,11 @@ class ConcernSql(Sql):
         parts = [part for each in open_tasks if (part := self._rows(tasks, each & is_frequent, tasks.c.fence.desc()))]
         task_ids = [task_id for part in parts for task_id in part.task_ids]
         return Affected(sum(part.total for part in parts), tuple(task_ids[:EXAMPLES_MAX])) if parts else None
+
+    def not_stopping(self) -> Affected | None:
+        """Return the cancelled tasks whose handler has not stopped within a lease."""
+        task_ids = StoppingSql(self.unit).hanging()
+        return Affected(len(task_ids), tuple(task_ids[:EXAMPLES_MAX])) if task_ids else None
 
     def unknown_outcomes(self) -> Affected | None:
         """Return the calls that were interrupted in their only attempt within the last week, and are not settled."""

@@ -49,7 +49,7 @@ Successes are counted over the last `SUCCESS_SECONDS`.
 """
 URGENCY: Final = (
     (kinds.QUEUE_PAUSED, kinds.WORKERS_PAUSED, kinds.NO_WORKER),
-    (kinds.RUNNING_LONG, kinds.CUT_OFF),
+    (kinds.RUNNING_LONG, kinds.NOT_STOPPING, kinds.CUT_OFF),
     (kinds.OUTCOME_UNKNOWN,),
     (kinds.TENANT_PAUSED, Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
     (kinds.QUEUE_FULL, kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
@@ -88,11 +88,13 @@ def overview(
     with_pause = {queue for queue, _ in held}
     cut_off = facts.cut_off(CUT_OFFS_MIN) if has_pending or has_running else None
     unknown = facts.unknown_outcomes()
+    not_stopping = facts.not_stopping()
     concerns = (
         *(starmap(wording.questions, facts.question_counts()) if people else ()),
         *_blocked(queues, workers, backlogs),
         *(concern for status in queues for concern in _paused_tenants(backlogs, status)),
         *(LongRuns(workload).concerns() if has_running else ()),
+        not_stopping and wording.not_stopping(not_stopping),
         cut_off and wording.cut_off(cut_off, CUT_OFFS_MIN),
         *starmap(wording.held_function, held.items()),
         *(_unknown_code(facts) if has_pending else ()),

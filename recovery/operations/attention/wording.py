@@ -235,6 +235,15 @@ def cut_off(tasks: Affected, times: int) -> Concern:
     return _with_error(kinds.CUT_OFF, tasks, sentence)
 
 
+def not_stopping(tasks: Affected) -> Concern:
+    """Describe the cancelled tasks whose handler keeps running."""
+    sentence = (
+        f"{tasks.total} cancelled, but still running. Such a task keeps its key, and its on_abandoned hooks wait. "
+        "If it hangs, restart its worker"
+    )
+    return _with_error(kinds.NOT_STOPPING, tasks, sentence)
+
+
 def unknown_outcomes(calls: Affected) -> Concern:
     """Describe the calls that may have taken effect, although they did not succeed."""
     what = "1 call" if calls.total == 1 else f"{calls.total} calls"

@@ -58,6 +58,22 @@ class StoppingSql(Sql):
         """Return the numbers of the stopping tasks whose lease has expired."""
         return self.execute(with_expired_lease(self.tables)).scalars().all()
 
+    def state_when_cancelled(self, number: int) -> str | None:
+        """Return `running` or `suspended` for a task that is stopping under a valid lease, and None for any other."""
+        journal = self.tables.journal
+        is_valid = (*_is_lease(journal), journal.c.fence == number, journal.c.ended_at > NOW_ONCE)
+        return self.execute(sa.select(journal.c.reason).where(*is_valid)).scalar()
+
+    def hanging(self) -> Sequence[str]:
+        """Return the ids of the tasks whose handler still runs more than a lease after the cancel, oldest first."""
+        journal = self.tables.journal
+        inbox = self.tables.inbox
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == journal.c.fence).scalar_subquery()
+        is_renewed = (*_is_lease(journal), journal.c.reason == states.RUNNING, journal.c.ended_at > NOW_ONCE)
+        is_old = journal.c.claimed_at < NOW_ONCE - self.settings.lease_seconds
+        task_ids = sa.select(task_id).select_from(journal).where(*is_renewed, is_old, task_id.is_not(None))
+        return self.execute(task_ids.order_by(journal.c.claimed_at, journal.c.fence)).scalars().all()
+
     def workflows_above(self, numbers: Collection[int]) -> list[int]:
         """Return the stopping workflows among these tasks, their callers, and so on. Lock nothing."""
         if not numbers:

@@ -227,3 +227,27 @@ def test_5_15_a_workflow_keeps_its_key_until_its_calls_have_stopped(open_queue, 
         clock.advance(10)
         queue.reconcile()
     assert queue.task(successor.task_id).state == "pending"
+
+
+@pytest.mark.parametrize("is_call", [False, True])
+def test_5_15_a_task_that_does_not_stop_within_a_lease_needs_attention(open_queue, clock, is_call):
+    queue = open_queue(principal="shop")
+    if is_call:
+        workflow, claim = workflow_with_claimed_call(queue)
+        queue.cancel(workflow)
+        assert "until its calls have stopped" in queue.explain(workflow).next
+    else:
+        claim, _ = restarted(queue)
+
+    def reported():
+        return [concern.task_ids for concern in queue.overview().attention if concern.kind == "not_stopping"]
+
+    for expected in ([], [(claim.task_id,)]):
+        clock.advance(9)
+        queue.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW)]))
+        queue.reconcile()
+        assert reported() == expected
+        assert queue.explain(claim.task_id).next.endswith("if it hangs, restart the worker 'w'")
+    clock.advance(10)
+    assert reported() == []
+    assert "restart" not in queue.explain(claim.task_id).next
