@@ -1,5 +1,6 @@
 """A cancelled task has stopped before its successor starts (clause 5.15)."""
 
+import asyncio
 import threading
 from contextvars import Context
 
@@ -99,7 +100,8 @@ def test_5_15_on_abandoned_waits_until_the_handler_has_stopped(open_queue, key):
 
 
 @pytest.mark.slow
-def test_5_15_a_worker_renews_the_lease_until_its_thread_ends(shop, clock, monkeypatch):
+@pytest.mark.parametrize("is_async", [False, True], ids=["function", "to_thread"])
+def test_5_15_a_worker_renews_the_lease_until_its_thread_ends(shop, clock, monkeypatch, is_async):
     app = App()
     app.queue("default", slots=2)
     may_end = threading.Event()
@@ -107,11 +109,15 @@ def test_5_15_a_worker_renews_the_lease_until_its_thread_ends(shop, clock, monke
     exchanges = []
     store = type(shop.runtime).exchange
 
-    @app.task(key="k")
-    def build(version):
+    def render(version):
         events.append(f"{version} began")
         may_end.wait(30)
         events.append(f"{version} ended")
+
+    async def render_in_thread(version):
+        await asyncio.to_thread(render, version)
+
+    build = app.task(render_in_thread if is_async else render, name="build", key="k")
 
     def exchange(runtime, request):
         began_at = clock.now
