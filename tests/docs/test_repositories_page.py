@@ -34,10 +34,11 @@ def test_several_processes_give_the_same_report_on_both_databases(empty_url, tmp
     ]
 
 
-def test_the_worker_goes_on_after_a_failure_and_a_cancel(open_queue, engine, monkeypatch):
+@pytest.mark.parametrize("key", [None, "k"])
+def test_the_worker_goes_on_after_a_failure_and_a_cancel(open_queue, engine, monkeypatch, key):
     queue = open_queue(principal="shop")
     payloads = [{"order": 1}, {}, {"order": 3}, {"order": 4}]
-    task_ids = [queue.send("pricing", payload).task_id for payload in payloads]
+    task_ids = [queue.send("pricing", payload, key=key if payload else None).task_id for payload in payloads]
 
     def transact(work):
         if queue.task(task_ids[2]).state == "running":
