@@ -45,6 +45,11 @@ class StoppingSql(Sql):
             journal = self.tables.journal
             self.execute(sa.update(journal).where(*self._entries_of(rows)).values(ended_at=lease_until))
 
+    def expire_all(self) -> None:
+        """Let all leases expire now, so that the next claim passes their keys on."""
+        journal = self.tables.journal
+        self.execute(sa.update(journal).where(*_is_lease(journal)).values(ended_at=NOW_ONCE))
+
     def end(self, rows: Sequence[TaskRow], *, only_expired: bool = False) -> list[TaskRow]:
         """End the leases of these tasks, and return the tasks that had one."""
         if not rows:

@@ -257,3 +257,17 @@ def test_5_15_a_task_that_does_not_stop_within_a_lease_needs_attention(open_queu
     clock.advance(10)
     assert reported() == []
     assert "restart" not in queue.explain(claim.task_id).next
+
+
+@pytest.mark.parametrize("is_call", [False, True])
+def test_5_15_no_task_is_stopping_after_a_restore(open_queue, is_call):
+    queue = open_queue(principal="shop")
+    if is_call:
+        workflow_with_claimed_call(queue)
+    else:
+        queue.send("default", {}, key="k")
+        queue.claim("w")
+    queue.cancel(queue="default", key="k")
+    successor = queue.send("default", {}, key="k")
+    queue.restored()
+    assert queue.claim("other").task_id == successor.task_id

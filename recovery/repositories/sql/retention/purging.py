@@ -17,6 +17,7 @@ from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retention.early_deletion import EarlyDeletionRow, EarlyDeletionSql, Position
 from recovery.repositories.sql.retention.sending_requests import SendingRequestSql
 from recovery.repositories.sql.rows import NumberedRow
+from recovery.repositories.sql.stopping import StoppingSql
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.storage.backends.sql import unindexed_number
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -224,6 +225,7 @@ class RetentionSql(Sql):
         endings = EndingSql(self.unit)
         rows = endings.leases.lock(self.execute(running.where(is_running(tasks))).scalars().all()).values()
         endings.end_attempts([endings.after_release(row, states.RESTORED) for row in rows])
+        StoppingSql(self.unit).expire_all()
         unclaimed = in_state(tasks, states.PENDING, *states.TASK_PARKED)
         self.execute(sa.update(tasks).where(unclaimed).values(**new, resumes=NOT_RESUMABLE))
         for table in (self.tables.outbox, self.tables.notices):
