@@ -9,6 +9,7 @@ import pytest
 from recovery import App, Fenced, Queue
 from recovery.model.exchange import Action, Exchange, Update
 from recovery.testing import run_claimable
+from recovery.worker import EmbeddedWorker
 from tests.http.conftest import token  # noqa: F401 - a fixture
 from tests.plugins.commands import wait_for
 from tests.plugins.service import ApiInThread
@@ -271,3 +272,37 @@ def test_5_15_no_task_is_stopping_after_a_restore(open_queue, is_call):
     successor = queue.send("default", {}, key="k")
     queue.restored()
     assert queue.claim("other").task_id == successor.task_id
+
+
+@pytest.mark.slow
+def test_5_15_an_embedded_worker_waits_for_a_cancelled_coroutines_thread(database_url):
+    app = App(url=database_url, principal="shop")
+    began, was_cancelled, may_end = (threading.Event() for _ in range(3))
+
+    def render():
+        began.set()
+        may_end.wait(30)
+
+    @app.task(key="k")
+    async def build():
+        try:
+            await asyncio.to_thread(render)
+        finally:
+            was_cancelled.set()
+
+    @app.task
+    async def other():
+        pass
+
+    with app.get_queue() as queue, EmbeddedWorker(app):
+        try:
+            build.send()
+            assert began.wait(30)
+            queue.cancel(queue="default", key="k")
+            new = build.send()
+            assert was_cancelled.wait(30)
+            queue.result(other.send().task_id, 30)  # The worker stores outcomes in order.
+            assert queue.task(new.task_id).state == "blocked"
+        finally:
+            may_end.set()
+        queue.result(new.task_id, 30)
