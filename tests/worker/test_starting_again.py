@@ -69,7 +69,7 @@ def test_12_13_a_token_follows_but_runs_no_hook(shop, request):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cancels", [False, True])
-def test_4_38_a_restart_overlaps_only_after_a_cancel_and_then_warns(shop, caplog, cancels):
+def test_5_15_a_restart_never_overlaps(shop, cancels):
     may_end = threading.Event()
     events = []
 
@@ -85,11 +85,10 @@ def test_4_38_a_restart_overlaps_only_after_a_cancel_and_then_warns(shop, caplog
         if cancels:
             shop.cancel(queue="default", key="k")
         second = shop.send("default", {"n": 2}, key="k", if_open="replace").task_id
-        wait_for(lambda: shop.task(second).state == ("done" if cancels else "blocked"))
+        assert shop.task(second).state == "blocked"
         may_end.set()
         wait_for(lambda: len(events) == 4)
-    assert events == ([1, 2, -2, -1] if cancels else [1, -1, 2, -2])
-    assert ('if_open="replace"' in caplog.text) == cancels
+    assert events == [1, -1, 2, -2]
 
 
 @pytest.mark.parametrize("seconds", [50, 500])

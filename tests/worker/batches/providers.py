@@ -98,7 +98,7 @@ def simulate(provider, *, postpones):
     first_good = min(run.unfinished)
     app = App()
 
-    @app.task(batch=provider.batch, timeout_seconds=TIMEOUT_SECONDS, backoff=Backoff(15, 4, 3_600))
+    @app.task(batch=provider.batch, max_attempts=3, timeout_seconds=TIMEOUT_SECONDS, backoff=Backoff(15, 4, 3_600))
     def embed(items: list[int], tenant: int):
         run.sizes.append(len(items))
         run.seconds = clock.now - began_at
