@@ -100,7 +100,8 @@ class StoppingSql(Sql):
         own = inbox.alias("own")
         roots = sa.select(sa.func.coalesce(own.c.root, own.c.number))
         roots = roots.where(own.c.number.in_([row.number for row in keyed]))
-        may_run = tasks.c.ended_at.is_(None) | is_stopping(self.tables, tasks.c.number)
+        is_open_call = tasks.c.ended_at.is_(None) & (tasks.c.state != states.ASKED)  # No handler runs a question.
+        may_run = is_open_call | is_stopping(self.tables, tasks.c.number)
         caller = sa.select(tasks.c.caller).where(tasks.c.number == inbox.c.number, may_run).scalar_subquery()
         callers = sa.select(caller).select_from(inbox).where(inbox.c.root.in_(self.execute(roots).scalars().all()))
         waiting = set(self._top_callers(set(self.execute(callers).scalars()) - {None}))

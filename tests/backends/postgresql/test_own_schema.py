@@ -32,6 +32,7 @@ def test_9_14_the_same_code_on_both_databases(database_url, engine, monkeypatch)
         queue.cancel(task_id := queue.claim("w").task_id)
         queue.retry(task_id)
         queue.restored()
+        queue.reconcile()  # It passes the key of the cancelled task on.
         assert ([task.state for task in queue.tasks()], queue.purge()) == (["pending", "cancelled", "done"], 0)
 
 
