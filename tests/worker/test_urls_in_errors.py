@@ -51,7 +51,8 @@ def explain_after(open_queue):
     ],
 )
 def test_8_21_own_text_loses_a_urls_secrets_and_an_exception_its_path_too(explain_after, message, own, wrapped):
-    assert explain_after(Permanent(message)).task.reason.partition(" (at ")[0] == f"Permanent: {own}"
+    quoting = explain_after(Permanent(f"Bad row: {message}"), ValueError("Bad row"))
+    assert quoting.task.reason.partition(" (at ")[0] == f"Permanent: Bad row: {own}"
     story = explain_after(Permanent(message), OSError(message))
     assert story.task.reason.partition(" (at ")[0] == f"Permanent: {wrapped}"
     assert story.wrapped_errors[0].text == f"OSError: {wrapped}"

@@ -152,8 +152,8 @@ class Reader:
         """Return whether the type of a model, a dataclass or a `TypedDict` in a value says `extra="ignore"`."""
         if not isinstance(owner, dict):
             return _says_ignore(type(owner))
-        # A dict does not know its `TypedDict`, so each one that has all of its keys must say so.
-        configs = [each.get("config", {}) for each in self._typed_dicts if owner.keys() <= each["fields"].keys()]
+        # A dict does not know its `TypedDict`, so each one that its keys fit must say so.
+        configs = [each.get("config", {}) for each in self._typed_dicts if _fits(owner, each["fields"])]
         return {config.get("extra_fields_behavior") for config in configs} == {"ignore"}
 
     @cached_property
@@ -166,6 +166,11 @@ class Reader:
         """Whether `dump` has a serializer for some part of a value, which can make a large value small."""
         parts = () if self._adapter is None else _schema_parts(self._adapter.core_schema)
         return any(isinstance(part, dict) and "serialization" in part for part in parts)
+
+
+def _fits(value: dict[str, Any], fields: dict[str, Any]) -> bool:
+    required = {name for name, field in fields.items() if field.get("required")}
+    return required <= value.keys() <= fields.keys()
 
 
 def _says_ignore(kind: type) -> bool:

@@ -13,6 +13,8 @@ from recovery.model.encoding.values import as_json, is_plain_json
 
 DAMAGED_CALL: Final = "The function has run, but the result for its workflow"
 """The stored words by which a workflow knows that a call has failed only for its result."""
+DAMAGED_ONCE: Final = "The result of once would lose"
+"""The same for a call that is a workflow itself, and has failed for the result of a `once` step."""
 
 
 def check_undamaged(result: Any, text: str, subject: str) -> None:

@@ -115,19 +115,12 @@ def restored(value: Any, plain: Any, details: Details, reader: Reader, subject: 
     ]
     if not details.get("typed"):
         return value, [key for key, _ in dropped]
-    dropped = [(key, owner) for key, owner in dropped if not reader.ignores_extra(owner)]
     for key, owner in dropped:
-        if not _validates_raw_input(type(owner)):
+        if not reader.ignores_extra(owner):
             part = f"field {key!r}" if is_field_name(key) else "such field"
             remedy = 'If it was removed or is not needed, give its type the pydantic setting extra="ignore".'
             raise UnknownArgumentError(f"{part} in {subject}", remedy)
-    return value, [key for key, _ in dropped]
-
-
-def _validates_raw_input(kind: type) -> bool:
-    """Return whether a type has a validator that sees all the keys, and so may have used those that are not fields."""
-    validators = getattr(getattr(kind, "__pydantic_decorators__", None), "model_validators", {})
-    return any(validator.info.mode in ("before", "wrap") for validator in validators.values())
+    return value, []
 
 
 def _restored(value: Any, details: Details, unset_by_owner: dict[int, list[str]]) -> Any:

@@ -356,6 +356,14 @@ class RenamedRefund(Refund):
         return {"order": data["order"], "amount": data["cents"]}
 
 
+class TolerantRenamedRefund(RenamedRefund, extra="ignore"):
+    pass
+
+
+class AliasedRefund(Refund):
+    amount: int = pydantic.Field(validation_alias=pydantic.AliasChoices("amount", "cents"))
+
+
 def old_row(base, **config):
     return pydantic.with_config(config)(base("OldRow", {"order": int}))
 
@@ -372,7 +380,9 @@ NewRecord = make_dataclass("NewRecord", [("order", int), ("cents", int | None, N
         (Refund, NewRefund(order=7, cents=None), "pending"),
         (Refund, NewRefund(order=7), "done"),
         (TolerantRefund, NewRefund(order=7, cents=5), "done"),
-        (RenamedRefund, NewRefund(order=7, cents=5), "done"),
+        (RenamedRefund, NewRefund(order=7, cents=5), "pending"),
+        (TolerantRenamedRefund, NewRefund(order=7, cents=5), "done"),
+        (AliasedRefund, NewRefund(order=7, cents=5), "done"),
         (old_row(TypedDict), NewRefund(order=7, cents=5), "pending"),
         (old_row(TypedDict, extra="ignore"), NewRefund(order=7, cents=5), "done"),
         (old_row(typing.TypedDict, extra="ignore"), NewRefund(order=7, cents=5), "done"),
@@ -392,6 +402,39 @@ def test_4_21_a_task_with_a_new_field_is_left_to_newer_workers(queue, is_handler
         queue.send(receiver(App(), list[type(value)], []).message([value]))
     run_claimable(queue, app)
     assert (sent(queue)[0].state, sent(queue)[0].attempts) == (state, int(state == "done"))
+
+
+def test_4_21_a_nested_typed_dict_can_ignore_a_field_without_its_parent(queue):
+    def release(customer):
+        def ship(order: TypedDict("Order", {"id": int, "customer": customer})):
+            return order
+
+        app = App()
+        return app, app.task(ship, name="ship")
+
+    class Customer(pydantic.BaseModel):
+        id: int
+        fax: str
+
+    _, ship = release(Customer)
+    task_id = queue.send(ship.message({"id": 1, "customer": Customer(id=2, fax="3")})).task_id
+    after, _ = release(pydantic.with_config({"extra": "ignore"})(TypedDict("Customer", {"id": int})))
+    run_claimable(queue, after)
+    assert queue.task(task_id).result == {"id": 1, "customer": {"id": 2}}
+
+
+def test_4_19_a_list_that_a_serializer_encrypts_is_refused():
+    def decrypt(value):
+        return base64.b64decode(value).decode().split() if isinstance(value, str) else value
+
+    encrypt = pydantic.PlainSerializer(lambda codes: base64.b64encode(" ".join(codes).encode()).decode())
+
+    @App().task
+    def restore(codes: Annotated[list[str], pydantic.BeforeValidator(decrypt), encrypt]):
+        pass
+
+    with pytest.raises(InvalidEnvelope, match="Encrypted"):
+        restore.message(["backup-code-1"])
 
 
 def test_4_21_a_removed_field_is_predicted_and_gets_its_remedy(queue, caplog):

@@ -100,11 +100,14 @@ def test_11_6_a_call_that_is_finished_by_hand_is_checked_too(open_queue):
         queue.finish(queue.claim("w", ["accounts"]), Account(password="c4n4ry"))
 
 
-@pytest.mark.parametrize("way", ["call", "call_all", "async"])
+@pytest.mark.parametrize("way", ["call", "call_all", "async", "once in the call"])
 def test_11_6_a_damaged_call_is_not_compensated(open_queue, way):
     queue, app, undone = open_queue(principal="shop"), App(), []
     results = [{"7": "paid"}, {7: "paid"}]
-    charge = app.task(lambda: results.pop(), name="charge")
+    if way == "once in the call":
+        charge = app.task(lambda task: task.once(lambda: results.pop()), name="charge", steps=True)
+    else:
+        charge = app.task(lambda: results.pop(), name="charge")
 
     def flow(task):
         try:
@@ -121,7 +124,7 @@ def test_11_6_a_damaged_call_is_not_compensated(open_queue, way):
     message = app.task(async_flow if way == "async" else flow, name="flow", steps=True).message()
     task = run_request(queue, app, queue.send(message).task_id)
     assert (task.state, task.attempts, undone) == ("failed", 1, [])
-    assert "The function has run" in task.reason
+    assert "has run, but" in task.reason
     assert 'model_dump(mode="json")' in task.reason
     queue.retry(task.task_id)
     run_claimable(queue, app)
