@@ -17,8 +17,9 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
+from recovery.model.encoding.comparison import is_mapped
 from recovery.model.workflows.input_changes import Snapshot
-from recovery.model.workflows.once_arguments import closure_hash_in
+from recovery.model.workflows.once_arguments import has_terms
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -233,7 +234,7 @@ class _AgentRun:
         verdict = Verdict(output, output_context)
         stored = _stored_steps().peek(name)
         # Earlier releases ran an output function in each replay, and may have stored too little to skip it.
-        if output_context.has_function and (stored is None or closure_hash_in(stored.arguments) is not None):
+        if output_context.has_function and (stored is None or has_terms(stored.arguments)):
             return await self._output_once(name, verdict, validate)
         await verdict.decide(validate)
         if _stored_steps().number_of(name) is not None:
@@ -501,7 +502,8 @@ def _watch(deps: object) -> Callable[[], bool]:
     """Return a function that tells whether an agent's `deps`, or any of their public attributes, have changed."""
 
     def attributes() -> dict[str, object]:
-        return {name: value for name, value in getattr(deps, "__dict__", {}).items() if not name.startswith("_")}
+        own = {} if is_mapped(type(deps)) else getattr(deps, "__dict__", {})  # A row's changes are its session's.
+        return {name: value for name, value in own.items() if not name.startswith("_")}
 
     watched = attributes()
     snapshot = Snapshot({"deps": deps, "attributes": watched})

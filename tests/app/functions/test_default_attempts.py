@@ -70,7 +70,13 @@ def test_4_19_scheduled_tasks_and_plain_messages_keep_three(queue, app, mail, cl
 
 @pytest.mark.parametrize(
     ("options", "is_scheduled", "attempts"),
-    [({}, False, 10), ({"key": "a"}, False, 3), ({}, True, 3), ({"max_attempts": 5}, False, 3)],
+    [
+        ({}, False, 10),
+        ({"key": "a"}, False, 3),
+        ({}, True, 3),
+        ({"max_attempts": 5}, False, 3),
+        ({"max_attempts": 10}, False, 10),
+    ],
 )
 @pytest.mark.slow
 def test_4_19_a_call_gets_ten_attempts_only_if_its_caller_does(queue, app, mail, options, is_scheduled, attempts):

@@ -275,7 +275,8 @@ def test_5_15_no_task_is_stopping_after_a_restore(open_queue, is_call):
 
 
 @pytest.mark.slow
-def test_5_15_an_embedded_worker_waits_for_a_cancelled_coroutines_thread(database_url):
+@pytest.mark.parametrize("loop", ["the worker's", "the application's"])
+def test_5_15_an_embedded_worker_waits_for_a_cancelled_coroutines_thread(database_url, loop):
     app = App(url=database_url, principal="shop")
     began, was_cancelled, may_end = (threading.Event() for _ in range(3))
 
@@ -294,7 +295,7 @@ def test_5_15_an_embedded_worker_waits_for_a_cancelled_coroutines_thread(databas
     async def other():
         pass
 
-    with app.get_queue() as queue, EmbeddedWorker(app):
+    def restart(queue):
         try:
             build.send()
             assert began.wait(30)
@@ -306,3 +307,33 @@ def test_5_15_an_embedded_worker_waits_for_a_cancelled_coroutines_thread(databas
         finally:
             may_end.set()
         queue.result(new.task_id, 30)
+
+    async def serve(queue):
+        async with EmbeddedWorker(app):
+            await asyncio.to_thread(restart, queue)
+
+    with app.get_queue() as queue:
+        if loop == "the application's":
+            asyncio.run(serve(queue))
+        else:
+            with EmbeddedWorker(app):
+                restart(queue)
+
+
+def test_5_15_a_cancelled_poller_does_not_cancel_its_replacement(shop, way):
+    runs = []
+
+    def plan(version):
+        shop.cancel(queue="default", key="feed")
+        shop.send(poll.message(version))
+
+    @way.task(key="feed")
+    def poll(version):
+        runs.append(version)
+        if runs == ["old"]:
+            Context().run(plan, "new")
+            plan("old")
+
+    plan("old")
+    run_claimable(shop, way.app)
+    assert runs == ["old", "new"]

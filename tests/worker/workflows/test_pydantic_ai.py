@@ -907,6 +907,28 @@ def test_11_35_the_messages_of_a_stream_can_pass_through_once(shop, ai):
 
 
 @only_sqlite
+def test_11_35_keep_steps_does_not_run_an_output_function_again(shop, ai):
+    mails = []
+    nonces = iter(range(9))
+
+    def mail(text: str):
+        mails.append(text)
+        return "sent"
+
+    agent = answering(ai, str, output_type=ai.library.TextOutput(mail))
+
+    async def handler(_, task):
+        output = (await agent.run("Go.")).output
+        await task.once(str, next(nonces))
+        await task.sleep(1)
+        return output
+
+    task = finished(shop, handler)
+    task = run_request(shop, app_of(handler), shop.retry(task.task_id, keep_steps=True).task_id)
+    assert (task.result, len(mails)) == ("sent", 1)
+
+
+@only_sqlite
 @pytest.mark.parametrize("is_attribute", [False, True])
 def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai, is_attribute):
     agent = with_tools(ai, ai.agent(("add", {}), ("mail", {}), ("approve", {})))
