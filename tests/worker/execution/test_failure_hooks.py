@@ -359,7 +359,7 @@ def test_workers_leave_the_seeded_random_generator_of_a_handler_alone(database_u
     app = App()
     numbers = []
 
-    @app.task(backoff=Backoff(0.01, jitter=True))
+    @app.task(max_attempts=3, backoff=Backoff(0.01, jitter=True))
     def draw():
         numbers.append(random.random())
         raise KeyError
