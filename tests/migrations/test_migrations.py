@@ -179,9 +179,9 @@ def test_9_1_sql(engine, empty_url, migrated_catalog, command):
         statements = migration_sql(empty_url)
     assert catalog(engine) == before
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        for statement in re.split(r";\n", re.sub(r"^--.*$", "", statements, flags=re.MULTILINE)):
-            if statement.strip():
-                connection.exec_driver_sql(statement)
+        without_comments = re.sub(r"^--.*$", "", statements, flags=re.MULTILINE)
+        for statement in re.findall(r"((?:\$function\$.*?\$function\$|.)*?);\n", without_comments, re.DOTALL):
+            connection.exec_driver_sql(statement)
     migrate(empty_url)  # On SQLite, this also turns on WAL, which no transaction can do.
     assert catalog(engine) == migrated_catalog
 

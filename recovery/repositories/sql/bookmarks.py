@@ -64,6 +64,8 @@ class Bookmark:
     """The lowest priority of any row claimed since the last search from the start of the index."""
     places: list[tuple[float, int]] = field(default_factory=list)
     """The `available_at` and row number at which the search starts, indexed by priority."""
+    has_limits: bool = False
+    """Whether the last claim has met a queue with limits, in which a stored function would claim nothing."""
 
     def move_to(self, rows: Sequence[PositionedRow], *, is_full: bool, is_from_start: bool) -> None:
         """Remember where these rows were in the index, so that the next claim can start scanning there.
@@ -114,6 +116,18 @@ def move(unit: Unit, key: Hashable, rows: Sequence[PositionedRow], limit: int, s
     """Save the index position at which a claim query found its rows, so that the next one can start there."""
     if (bookmark := _bookmark_of(unit, key)) is not None:
         bookmark.move_to(rows, is_full=len(rows) == limit, is_from_start=not start)
+
+
+def note_limits(unit: Unit, key: Hashable, *, has_limits: bool) -> None:
+    """Remember whether a claim has met a queue with limits."""
+    if (bookmark := _bookmark_of(unit, key)) is not None:
+        bookmark.has_limits = has_limits
+
+
+def had_limits(unit: Unit, key: Hashable) -> bool:
+    """Return whether the last claim has met a queue with limits."""
+    bookmark = _bookmark_of(unit, key)
+    return bookmark is not None and bookmark.has_limits
 
 
 def _bookmark_of(unit: Unit, key: Hashable) -> Bookmark | None:

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.base import READ_COMMITTED
 from recovery.storage.callers.isolation import SEND_REMEDY, RefusedCall, require_read_committed
-from recovery.storage.callers.savepoints import Savepoints
+from recovery.storage.callers.savepoints import Savepoints, running_functions
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions
@@ -61,6 +61,14 @@ class UnitRunner:
             return work(self._unit(connection))
 
         return self.runner.write(run, **options)
+
+    def write_at_once(self, work: Callable[[Unit], R | None]) -> R | None:
+        """Try a write as one stored function in a caller's transaction. After None, nothing was changed."""
+        runner = self.runner
+        # A task function's session has to see each write, and its noted messages come first.
+        if not isinstance(runner, Savepoints) or runner.connection in running_functions:
+            return None
+        return runner.write_at_once(lambda connection: work(self._unit(connection)))
 
     def combines_statements(self) -> bool:
         """Return whether this runs in a caller's transaction, in which `by_index` costs no round trip."""

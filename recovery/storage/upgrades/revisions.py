@@ -35,6 +35,7 @@ from recovery.storage.upgrades.downgrade_checks import (
 )
 
 Report = Callable[[str], object]
+FUNCTION_BODY: Final = re.compile(r"\$function\$.*?\$function\$", re.DOTALL)
 ALEMBIC_LOG: Final = logging.getLogger(alembic_internals.LOGGER_NAME)
 
 
@@ -173,6 +174,8 @@ def run_downgrade(
                 migration.execute(f"DROP TABLE {name}")
             if migration.dialect.name == "postgresql":
                 migration.execute(marks.drop_function(tables))
+            for statement in re.findall(r"DROP FUNCTION [^;]+", sql):
+                migration.execute(statement)
         else:
             migration.run_migrations()
 
@@ -200,7 +203,7 @@ def _sql_of(scripts: ScriptDirectory, tables: Tables, steps: list[RevisionStep])
     _inject_op(scripts.walk_revisions(), _context(tables, None, steps, dialect="postgresql", text=text))
     for step in steps:
         alembic_internals.function_of(step)()
-    return text.getvalue()
+    return FUNCTION_BODY.sub("", text.getvalue())  # Creating a function does not touch the tables that it names.
 
 
 def _lock_modes(tables: Tables, sql: str) -> dict[str, str]:

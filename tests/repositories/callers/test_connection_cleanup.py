@@ -22,7 +22,8 @@ SHOP = Settings(principal="shop")
 OPTIONS = ({}, {"yield_per": 2}, {"stream_results": True}, {"no_parameters": True}, {"compiled_cache": None})
 SETTINGS = {
     "sqlite": "SELECT * FROM pragma_busy_timeout, pragma_synchronous, pragma_foreign_keys",
-    "postgresql": "SELECT name, setting FROM pg_settings",
+    # The settings of PL/pgSQL appear when the first stored function runs.
+    "postgresql": "SELECT name, setting FROM pg_settings WHERE NOT starts_with(name, 'plpgsql.')",
 }
 
 

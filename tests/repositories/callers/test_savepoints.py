@@ -1,4 +1,4 @@
-"""A call in the caller's transaction is three messages to PostgreSQL, and leaves nothing else behind (9.4, 9.17)."""
+"""A call in the caller's PostgreSQL transaction is at most three messages, and leaves nothing behind (9.4, 9.17)."""
 
 import asyncio
 import contextlib
@@ -14,6 +14,7 @@ from benchmarks.torture.proxy import relaying
 from recovery import (
     Fenced,
     InboxRepository,
+    Message,
     Misconfigured,
     OutboxRepository,
     ReceiptRepository,
@@ -33,7 +34,15 @@ def queue(open_queue):
 
 
 def settings_of(connection):
-    return connection.exec_driver_sql("SELECT name, setting FROM pg_settings").all()
+    """Return all settings but those of PL/pgSQL, which appear when the first stored function runs."""
+    return connection.exec_driver_sql(
+        "SELECT name, setting FROM pg_settings WHERE NOT starts_with(name, 'plpgsql.')"
+    ).all()
+
+
+def send(inside, message, *, at_once):
+    """Send with a stored function, or else in a savepoint."""
+    return inside.send(message) if at_once else inside.send_all([message])
 
 
 @pytest.mark.slow
@@ -59,6 +68,7 @@ def test_9_17_the_round_trips_of_the_repositories(open_queue, database_url, monk
         for number in range(9):  # psycopg prepares a statement at its sixth use.
             count("send", inbox.send, "default", {})
             count("send with an id", inbox.send, "default", {}, message_id=str(number))
+            count("send_all", inbox.send_all, [Message("default", {})])
             count("on", lambda: queue.on(connection).send("default", {}))
             count("finish", tasks.finish, count("claim", tasks.claim, "w"), 1)
             delivery = count("claim_reply", outbox.claim_reply, "d")
@@ -67,7 +77,7 @@ def test_9_17_the_round_trips_of_the_repositories(open_queue, database_url, monk
 
     with relaying(Tables(database_url)) as relay:
         connected(relay.url, kind, scenario)
-    assert counts == dict.fromkeys(counts, 5) | {"claim_reply": 6, "settle": 6}
+    assert counts == dict.fromkeys(counts, 3) | {"send_all": 5, "accept": 5, "claim_reply": 6, "settle": 6}
 
 
 @pytest.mark.parametrize("kind", ENGINES)
@@ -104,6 +114,7 @@ def test_9_18_a_result_needs_no_utf8_connection(queue, database_url, kind):
 @pytest.mark.parametrize(
     ("event", "words"),
     [
+        ("before_cursor_execute", "recovery_send"),
         ("before_cursor_execute", "; SAVEPOINT"),
         ("after_cursor_execute", "; SAVEPOINT"),
         ("after_cursor_execute", "INSERT INTO tasks"),
@@ -122,13 +133,13 @@ def test_9_4_an_error_between_two_messages_undoes_only_that_call(queue, plain_en
         queue.on(connection).send("kept", {})
         sa.event.listen(connection, event, interrupt)
         with pytest.raises(LookupError):
-            queue.on(connection).send("undone", {})
+            send(queue.on(connection), Message("undone", {}), at_once=words == "recovery_send")
         assert settings_of(connection) == before
     assert [task.queue for task in queue.tasks()] == ["kept"]
 
 
-@pytest.mark.parametrize("message", range(3))
-def test_9_4_a_cancelled_call_is_never_committed(queue, plain_engine, message):
+@pytest.mark.parametrize(("at_once", "message"), [(True, 0), (False, 0), (False, 1), (False, 2)])
+def test_9_4_a_cancelled_call_is_never_committed(queue, plain_engine, at_once, message):
     async def main():
         engine = create_async_engine(plain_engine.url)
         async with AsyncSession(engine) as session:
@@ -137,7 +148,7 @@ def test_9_4_a_cancelled_call_is_never_committed(queue, plain_engine, message):
             cancels = [asyncio.current_task().cancel, *[bool] * message]
             sa.event.listen(engine.sync_engine, "before_cursor_execute", lambda *_: cancels and cancels.pop()())
             with contextlib.suppress(asyncio.CancelledError):
-                await queue.on(session).send("cancelled", {})
+                await send(queue.on(session), Message("cancelled", {}), at_once=at_once)
                 await asyncio.sleep(0)
             await session.rollback()
             assert await session.scalar(sa.text("SHOW enable_seqscan")) == "on"
@@ -184,7 +195,7 @@ def test_9_17_a_tracing_cursor_sees_every_statement(queue, database_url):
             InboxRepository(connection, queue.settings).send("default", {})
 
     connected(database_url, "psycopg", scenario, connect_args={"cursor_factory": Tracing})
-    assert sum("INSERT INTO tasks" in query for query in seen) == 3
+    assert sum("INSERT INTO tasks" in query or "recovery_send" in query for query in seen) == 3
 
 
 def test_9_21_an_async_session_is_pointed_to_the_async_class(plain_engine):

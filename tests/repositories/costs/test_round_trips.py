@@ -107,8 +107,8 @@ def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
 
 @pytest.mark.slow
 @only_postgresql
-def test_9_17_the_loop_of_a_repository_has_five_round_trips(database_url):
-    """BEGIN, the savepoint, one statement, the release and COMMIT. That holds before and after bookmarks begin."""
+def test_9_17_the_loop_of_a_repository_has_three_round_trips(database_url):
+    """BEGIN, one stored function and COMMIT. That holds before and after bookmarks begin."""
     with relaying(Tables(database_url)) as relay, Queue.open(database_url, principal="me") as queue:
         engine = sa.create_engine(relay.url.replace("postgresql:", "postgresql+psycopg:"))
         queue.send_all([Message("default", {})] * 250)
@@ -120,8 +120,8 @@ def test_9_17_the_loop_of_a_repository_has_five_round_trips(database_url):
                 claim = TaskRepository(connection).finish_and_claim(claim, 1)
             counts.append(relay.round_trips - before)
         engine.dispose()
-    assert median(counts[:50]) == median(counts[-50:]) == 5
-    assert sum(counts) <= 6 * 250  # This includes connecting, and preparing the statements.
+    assert median(counts[:50]) == median(counts[-50:]) == 3
+    assert sum(counts) <= 4 * 250  # This includes connecting, and preparing the statements.
 
 
 @pytest.mark.slow
@@ -148,7 +148,7 @@ def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
             requests.append(relay.round_trips - before)
         Worker(queue, app).run(drain=True)
         engine.dispose()
-    assert min(requests) == 2 + 4  # The request has a BEGIN and a COMMIT anyway.
+    assert min(requests) == 2 + 2  # The request has a BEGIN and a COMMIT anyway.
     assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 7 + 1
 
 

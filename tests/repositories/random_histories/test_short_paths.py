@@ -29,6 +29,34 @@ QUEUES = (("a",), ("a",), ("b",), ("a", "b"))
 RESULTS = (None, 1, 0.1, "ü\x00\"'\\", {"list": [1e300, 2**70]})
 TABLES = " UNION ALL ".join(f"SELECT '{name}' || row::text FROM {name} row" for name in tables().metadata.tables)
 
+# A stored function that undoes its work would use up a number of the sequence.
+WITHOUT_GAPS = """
+CREATE FUNCTION next_number() RETURNS bigint LANGUAGE sql AS 'SELECT coalesce(max(number), 0) + 1 FROM inbox';
+ALTER TABLE inbox ALTER number DROP IDENTITY IF EXISTS, ALTER number SET DEFAULT next_number()
+"""
+
+
+class InTransactions:
+    """A queue that makes the calls that have stored functions in transactions of an application."""
+
+    def __init__(self, queue, engine):
+        self.queue = queue
+        self.engine = engine
+
+    def __getattr__(self, name):
+        if name not in ("receive", "claim_batch", "finish", "finish_and_claim"):
+            return getattr(self.queue, name)
+
+        def call(*arguments, **options):
+            with self.engine.connect() as connection:
+                connection.begin()
+                try:
+                    return getattr(self.queue.on(connection), name)(*arguments, **options)
+                finally:  # A call that raises has left nothing behind.
+                    connection.commit()
+
+        return call
+
 
 def plain(answer):
     """Return all of an answer, including the fields that `==` leaves out."""
@@ -44,6 +72,7 @@ class History:
 
     def __init__(self, queue, connection, seed):
         self.queue, self.clock, self.connection = queue, queue.settings.clock, connection
+        self.calls = queue
         self.random = random.Random(seed)
         self.claims, self.earlier_claims, self.numbers, self.sent = [], [], {}, 0
 
@@ -68,10 +97,11 @@ class History:
         options = {"deadline": None, "queue": self.random.choice("aab")}
         options["key"] = self.random.choice([None, None, None, None, "k", "l"])
         options |= self.sometimes(priority=[3, 9], max_attempts=[1, 2], reply_to=[None, "other"], hops=[3, 4])
+        options |= self.sometimes(keep=[60], tenant=["t"])
         options |= self.sometimes(budget_usd=[1.0], title=["a title"], payload=[{"n": "ü\x00"}])
         options |= self.random.choice([self.sometimes(delay=[0.1, 5]), self.sometimes(run_at=[now - 5, now + 5])])
         options |= self.random.choice([self.sometimes(expires_in=[5]), self.sometimes(deadline=[now, now + 5])])
-        return self.queue.receive(envelope(str(self.sent - (self.random.random() < 0.1)), **options), AUTH)
+        return self.calls.receive(envelope(str(self.sent - (self.random.random() < 0.1)), **options), AUTH)
 
     def call(self):
         self.sent += 1
@@ -79,7 +109,7 @@ class History:
         run_claimable(self.queue, lambda _, task: task.call("a", {}), queues=["request"])
 
     def claim(self):
-        claims = self.queue.claim_batch(self.random.choice("vw"), self.random.randint(1, 4), self.random.choice(QUEUES))
+        claims = self.calls.claim_batch(self.random.choice("vw"), self.random.randint(1, 4), self.random.choice(QUEUES))
         self.claims += claims
         return claims
 
@@ -100,11 +130,11 @@ class History:
 
     def finish(self):
         for claim in self.take(1):
-            self.queue.finish(claim, self.random.choice(RESULTS), **self.sometimes(then=[[Message("b", {})]]))
+            self.calls.finish(claim, self.random.choice(RESULTS), **self.sometimes(then=[[Message("b", {})]]))
 
     def finish_and_claim(self):
         queues = self.random.choice(QUEUES)
-        claims = [self.queue.finish_and_claim(claim, self.random.choice(RESULTS), queues) for claim in self.take(1)]
+        claims = [self.calls.finish_and_claim(claim, self.random.choice(RESULTS), queues) for claim in self.take(1)]
         self.claims += filter(None, claims)
         return claims
 
@@ -148,8 +178,8 @@ class History:
         )
 
 
-@pytest.fixture
-def histories(new_migrated, monkeypatch, seed):
+@pytest.fixture(params=["statements", "stored functions"])
+def histories(request, new_migrated, monkeypatch, seed):
     """The same history with the short paths and without."""
     with contextlib.ExitStack() as stack:
         both = []
@@ -157,14 +187,23 @@ def histories(new_migrated, monkeypatch, seed):
             monkeypatch.setenv(SHORT_PATHS_VARIABLE, switch)
             queue = stack.enter_context(Queue.open(new_migrated(), **SETTINGS, principal="me", clock=ManualClock()))
             beside = sa.create_engine(queue.engine.url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
-            both.append(History(queue, stack.enter_context(beside.connect()), seed))
+            history = History(queue, stack.enter_context(beside.connect()), seed)
+            history.connection.exec_driver_sql(WITHOUT_GAPS)
+            if switch == "on" and request.param == "stored functions":
+                engine = sa.create_engine(queue.engine.url)
+                stack.callback(engine.dispose)
+                history.calls = InTransactions(queue, engine)
+            both.append(history)
         yield both
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *new_seeds(5)])
-def test_9_17_both_paths_leave_the_same_tables(histories):
+def test_9_17_both_paths_leave_the_same_tables(histories, monkeypatch):
     short, long = histories
     for number in range(STEPS):
-        assert short.step() == long.step(), f"step {number}"
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, "on")
+        with_short_paths = short.step()
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
+        assert with_short_paths == long.step(), f"step {number}"
     assert short.queue.counts().ended["done"] > 30

@@ -29,6 +29,11 @@ class RequestTaskRow(Row):
     keep: float | None
 
 
+def has_sending_request(message: NewMessage) -> bool:
+    """Return whether a task has sent a message with a fixed id, which is then kept for the task's request."""
+    return message.sent_by is not None and message.parent is None and message.has_own_id()
+
+
 class SendingRequestSql(Sql):
     """Records which task has sent a message with a fixed id, and finds the messages that are still needed."""
 
@@ -36,9 +41,9 @@ class SendingRequestSql(Sql):
         """Record the sending task of each newly stored message that has one, and a fixed id."""
         entry = {"fence": 0, "attempt": 0, "owner": "", "claimed_at": 0.0, "ended_at": 0.0}
         entries = [
-            entry | {"number": numbers[each.task_id], "subject": SENT_BY + each.sent_by, "reason": each.sent_by}
+            entry | {"number": numbers[each.task_id], "subject": f"{SENT_BY}{each.sent_by}", "reason": each.sent_by}
             for each in messages
-            if each.sent_by is not None and each.parent is None and each.has_own_id()
+            if has_sending_request(each)
         ]
         if entries:
             self.insert(self.tables.journal, entries)
