@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from recovery import Queue
 from recovery.cli.app import FUNCTIONS, OWN_TABLES, load_command
 from tests.plugins.ports import free_port
 
@@ -112,9 +113,17 @@ def test_4_32_a_command_has_the_apps_limits_even_without_a_flag_for_them(run, co
 
 
 @pytest.mark.slow
-def test_11_27_doctor_with_an_app_names_the_command_that_checks_the_database(command):
-    (command.folder / "shop.py").write_text(f"import recovery\napp = recovery.App(url={command.url!r})\napp.task(len)")
-    ran = command.run("doctor", "--app", "shop:app")
-    assert (ran.code, "database itself was not checked" in ran.err) == (0, True)
-    assert ran.err.splitlines()[-1].split()[:2] == ["recovery", "doctor"]
-    assert "--app" not in ran.err
+def test_11_27_doctor_checks_the_database_of_an_app(run, command, database_url):
+    """A warning about the queue is shown, but only an error stops a deploy that depends on the exit code."""
+    run("migrate", "--app", "shop:app")
+    run("send", "--app", "shop:app", "--as", "me", "--payload", INVOICE)
+    run("pause", "default", "--app", "shop:app")
+    assert "paused" in run("doctor", "--app", "shop:app")
+
+    with Queue.open(database_url, table_prefix="shop_") as queue, queue.engine.begin() as connection:
+        index = min(queue.settings.tables.tasks.indexes, key=lambda index: index.name)
+        index.drop(connection)
+    ran = command.end(command.start("doctor", "--app", "shop:app"))
+    assert ran.code == 2
+    assert f"The index {index.name} is missing" in ran.out
+    assert "Open tasks with steps: 0." in ran.err

@@ -311,7 +311,8 @@ def test_11_27_ten_open_requests_meet_a_deploy_as_doctor_predicts(queue, command
         assert effects == []
         ran = command.run("doctor", "--app", "firm:new", "--json")
     assert effects == []  # Not even of the last request, which now returns before its stored steps.
-    findings = {finding["sentence"][1:3]: finding["severity"] for finding in ran.json_lines()}
+    of_requests = [finding for finding in ran.json_lines() if finding["sentence"].startswith("'r")]
+    findings = {finding["sentence"][1:3]: finding["severity"] for finding in of_requests}
     assert ran.code == (1 if has_names else 2)
     assert [line["sentence"][1:3] for line in ran.json_lines() if "cannot tell" in line["sentence"]] == ["r9"]
     tasks = [run_request(queue, new, task_id, answers={"boss": "yes"}) for task_id in requests]

@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from recovery import Queue, RecoveryError, handlers
-from recovery.cli.options import AsJson, Database, database_options
+from recovery.cli.options import AsJson, Database
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line, quoted_text
@@ -29,11 +29,11 @@ AppName = Annotated[
     typer.Option(
         "--app",
         metavar="MODULE:NAME",
-        help="Instead of checking the database, replay the open requests against this App.",
+        help="Check the database of this App, and replay the open requests against it.",
     ),
 ]
 HandlerName = Annotated[
-    str | None, typer.Option("--handler", metavar="MODULE:FUNCTION", help="Like --app, but for a handler.")
+    str | None, typer.Option("--handler", metavar="MODULE:FUNCTION", help="Replay them against this handler.")
 ]
 Queues = Annotated[
     list[str] | None,
@@ -56,29 +56,33 @@ def doctor(
     steps and stores nothing, but any code between the steps really runs. It also counts the open tasks that need an
     encryption key other than the first.
 
-    The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors.
+    The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors. With --app or --handler,
+    only the warnings of the replay count, so that a failed task or a backlog does not stop a deploy.
     """
     if (app and handler) or (queues and not (app or handler)):
         raise typer.BadParameter("Specify the code with either --app or --handler. --queue needs one of them.")
+    has_code = bool(app or handler)
+    findings: list[Finding] = []
+    of_replay: list[Finding] = []
     try:
-        with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
-            if (app or handler) and not _tasks_are_elsewhere(queue):
-                findings = list(_rehearsal_findings(queue, app, handler, queues))
-                command = suggested("doctor", app=None, **database_options(database.url, database.table_prefix))
-                password = ", with its password in PGPASSWORD" if queue.runtime.url.password else ""
-                print(f"The database itself was not checked.\nTo check it, run this{password}:", file=sys.stderr)
-                print(f"  {command}", file=sys.stderr)
-            else:
-                findings = queue.doctor()
+        with database.open(**({"principal": "recovery doctor"} if has_code else {})) as queue:
+            findings = queue.doctor()
+            if has_code and not _tasks_are_elsewhere(queue):
+                of_replay = list(_rehearsal_findings(queue, app, handler, queues))
     except RecoveryError as error:
-        findings = [Finding("error", str(error), "")]
+        findings.append(Finding("error", str(error), ""))
+    findings += of_replay
     for finding in findings:
         repair = f"\n         {finding.command}" if finding.command else ""
         text = wrapped(f"{finding.severity:<7}  {one_line(finding.sentence)}", indent_cells=9) + repair
         print(json.dumps(asdict(finding)) if as_json else text)
-    if not (findings or as_json or app or handler):
+    if not (findings or as_json):
         print("No problems found.", file=sys.stderr)
-    raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))
+    if any(finding.severity == "error" for finding in findings):
+        raise typer.Exit(2)
+    warnings = of_replay if has_code else findings
+    if warnings:
+        raise typer.Exit(1)
 
 
 def _tasks_are_elsewhere(queue: Queue) -> bool:
