@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -15,7 +14,6 @@ from recovery.storage import backends
 from recovery.storage.backends.postgresql.migrations import shadowed_names
 from recovery.storage.callers.execution_options import without_schema_map
 from recovery.storage.database import is_unreadable, stored_revision, warn_of_lost_revision
-from recovery.storage.log import warn_once
 from recovery.storage.migrate import tables_for
 from recovery.storage.schema import PREFIX, VERSION, Tables
 from recovery.storage.settings import Settings
@@ -35,12 +33,6 @@ SAME_NAME: Final = (
     "schema."
 )
 IncludeName = Callable[[str | None, Any, Any], bool]
-
-DROPS_TABLES: Final = re.compile(rb"alembic_downgrade\([^)]*base")
-NO_DOWNGRADE: Final = (
-    "`alembic downgrade base` does not drop the queue's tables. If your tests rely on it, add "
-    'recovery.alembic_downgrade("base") to the downgrade of the revision that first calls alembic_upgrade.'
-)
 
 
 def hide_queue(comparison: AutogenContext, prefix: str, schema: str | None) -> None:
@@ -141,8 +133,6 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
     if reached < VERSION:
         call = MigrateRecoveryTables("upgrade", VERSION, arguments | {"from_revision": reached or None})
         script.upgrade_ops_list[-1].ops.append(call)
-    if in_scripts and in_scripts < VERSION and not any(DROPS_TABLES.search(file.read_bytes()) for file in _files()):
-        warn_once(NO_DOWNGRADE)
     if in_scripts < VERSION:
         call = MigrateRecoveryTables("downgrade", in_scripts or BASE, arguments | {"from_revision": VERSION})
         script.downgrade_ops_list[-1].ops.append(call)
