@@ -54,8 +54,12 @@ nav:
       - Tables: docs/reference/tables.md
       - Contract: docs/reference/contract.md
       - docs/reference/edge-cases.md
+      - docs/reference/connections.md
+      - docs/reference/monitoring.md
+      - docs/reference/equivalents.md
       - docs/reference/agent-protocols.md
       - docs/reference/benchmark-scenarios.md
+      - docs/reference/fault-tests.md
       - docs/reference/earlier-releases.md
   - Internals:
       - docs/internals/follow-a-task.md

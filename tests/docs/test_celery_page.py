@@ -1,4 +1,4 @@
-"""The Celery page's advice on how to get, list, cancel and name a task holds where things go wrong."""
+"""The advice for Celery's users on how to get, list, cancel and name a task holds where things go wrong."""
 
 import re
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ from recovery import App, Permanent, TaskFailed
 from recovery.testing import run_claimable
 from tests.plugins.commands import ROOT
 
-PAGE = (ROOT / "docs/tasks/celery.md").read_text()
+PAGE = (ROOT / "docs/reference/equivalents.md").read_text()
 
 
 def advice(celery):
