@@ -60,7 +60,6 @@ nav:
       - docs/reference/agent-protocols.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/fault-tests.md
-      - docs/reference/earlier-releases.md
   - Internals:
       - docs/internals/follow-a-task.md
       - docs/internals/architecture.md
