@@ -51,12 +51,12 @@ def stored(queue):
     return [(schedule.name, schedule.cron, schedule.paused) for schedule in queue.schedules()]
 
 
-@pytest.fixture(params=["this release", "0.2.0"])
+@pytest.fixture(params=["declared", "undeclared"])
 def start_once(request, queue, engine):
     """Start and end a worker whose function `tidy` has this expression, or none."""
 
     def start(cron):
-        if request.param == "this release":
+        if request.param == "declared":
             run_claimable(queue, code(cron=cron))
         elif cron is not None:
             queue.add_schedule(

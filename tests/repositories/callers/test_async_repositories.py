@@ -250,7 +250,7 @@ with sqlalchemy.create_engine(sys.argv[1]).begin() as connection:
 
 @each_driver
 def test_9_21_the_applications_writes_survive_a_cancel_beside_them(queue, run):
-    """SQLAlchemy does not support sharing a session in this way, but it worked in 0.7.0."""
+    """SQLAlchemy does not support sharing a session in this way, but programs do it."""
     task_id = started(queue, lambda payload, task: task.call_all([Message("part", {})] * 2), key="k")
 
     async def scenario(engine):

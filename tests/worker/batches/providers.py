@@ -1,6 +1,6 @@
 """Simulates a function with `batch=` against scripted providers, with a real worker and a manual clock.
 
-`python -m tests.worker.batches.providers [NAME]...` prints the figures. It also runs on release 0.8.0.
+`python -m tests.worker.batches.providers [NAME]...` prints the figures.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""A function with `batch=` against providers in trouble (clause 4.46), compared with release 0.8.0."""
+"""A function with `batch=` against providers in trouble (clause 4.46)."""
 
 import httpx2
 import pytest
@@ -17,22 +17,22 @@ def fail_with(status_or_error):
 
 @pytest.mark.parametrize(
     ("name", "postpones", "requests_max", "failed_max", "timed_out_max"),
-    [  # The comments have the requests of release 0.8.0.
-        ("rate", False, 100, 0, 0),  # 451, and 5 failed tasks
+    [
+        ("rate", False, 100, 0, 0),
         ("bucket", False, 150, 0, 0),
-        ("rate", True, 17, 0, 0),  # 17
-        ("size", False, 105, 0, 0),  # 105
-        ("size", True, 80, 0, 0),  # 195
-        ("hang", False, 230, 0, 196),  # 1,506
-        ("halves fit", False, 129, 0, 100),  # 129
-        ("1% bad", False, 203, 0, 0),  # 203
-        ("one item", True, 37, 0, 0),  # 37
-        pytest.param("one item", False, 83, 0, 0, marks=long),  # 83
-        pytest.param("halves fly", False, 230, 0, 200, marks=long),  # 129; one doubled call times out
-        pytest.param("slow rate", False, 250, 0, 0, marks=long),  # 2,494, and 22 failed tasks
-        pytest.param("slow rate", True, 257, 0, 0, marks=long),  # 257
-        pytest.param("1% bad", True, 410, 0, 0, marks=long),  # 397
-        pytest.param("1,000 bad", True, 20, 0, 0, marks=long),  # 15
+        ("rate", True, 17, 0, 0),
+        ("size", False, 105, 0, 0),
+        ("size", True, 80, 0, 0),
+        ("hang", False, 230, 0, 196),
+        ("halves fit", False, 129, 0, 100),
+        ("1% bad", False, 203, 0, 0),
+        ("one item", True, 37, 0, 0),
+        pytest.param("one item", False, 83, 0, 0, marks=long),
+        pytest.param("halves fly", False, 230, 0, 200, marks=long),  # One doubled call times out
+        pytest.param("slow rate", False, 250, 0, 0, marks=long),
+        pytest.param("slow rate", True, 257, 0, 0, marks=long),
+        pytest.param("1% bad", True, 410, 0, 0, marks=long),
+        pytest.param("1,000 bad", True, 20, 0, 0, marks=long),
     ],
 )
 def test_4_46_a_provider_in_trouble_gets_few_requests(name, postpones, requests_max, failed_max, timed_out_max):
@@ -44,7 +44,7 @@ def test_4_46_a_provider_in_trouble_gets_few_requests(name, postpones, requests_
 
 
 @long
-@pytest.mark.parametrize(("postpones", "requests_max"), [(False, 450), (True, 953)])  # 3,117 and 953
+@pytest.mark.parametrize(("postpones", "requests_max"), [(False, 450), (True, 953)])
 def test_4_46_calls_are_full_soon_after_an_outage_of_an_hour(postpones, requests_max):
     run = simulate(PROVIDERS["outage"], postpones=postpones)
     assert (run.unfinished, run.failed) == (set(), 0)
@@ -52,11 +52,11 @@ def test_4_46_calls_are_full_soon_after_an_outage_of_an_hour(postpones, requests
     assert min(at for at, size in run.answered if size == 100) < 3_600 + 300
 
 
-@pytest.mark.parametrize(("name", "earlier_seconds"), [("1,000 bad", 100), ("batch of 10", 29), ("mostly bad", 7)])
-def test_4_46_good_tasks_get_past_a_run_of_bad_ones(name, earlier_seconds):
+@pytest.mark.parametrize(("name", "usual_seconds"), [("1,000 bad", 100), ("batch of 10", 29), ("mostly bad", 7)])
+def test_4_46_good_tasks_get_past_a_run_of_bad_ones(name, usual_seconds):
     run = simulate(PROVIDERS[name], postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
-    assert run.seconds < earlier_seconds + 300
+    assert run.seconds < usual_seconds + 300
 
 
 @pytest.mark.parametrize(("name", "last_arrival"), [("bad tenant", 195), ("bad urgent", 195), ("bad around", 0)])

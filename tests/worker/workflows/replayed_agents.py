@@ -1,4 +1,4 @@
-"""Small agents that use pydantic-ai as its docs teach. They use only what release 0.8.0 also has."""
+"""Small agents that use pydantic-ai as its docs teach. They also run on 0.8.0, to store its steps."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A role may use the tables of 0.4.0, except for the one with the revision, and uses the repositories."""
+"""A role may use only some tables, and not the one with the revision, and uses the repositories."""
 
 import os
 import uuid
