@@ -11,8 +11,8 @@ With "no limit", pgqueuer goes on fetching batches however many jobs are running
 `max_concurrent_tasks=10`, which allows batches of 5 at most. With "no pool" it has one connection, which is quicker
 for batches of 1. Where handlers wait, they count how many run at once.
 
-Unsynced, which is its default, litequeue may lose acknowledged tasks in a power cut. `docs/database/benchmarks.md` says
-what else each queue leaves to its user.
+Unsynced, which is its default, litequeue may lose acknowledged tasks in a power cut.
+`docs/reference/benchmark-scenarios.md` says what else each queue leaves to its user.
 """
 
 from __future__ import annotations
