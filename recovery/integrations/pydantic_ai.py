@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -17,9 +17,9 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.encoding.comparison import is_mapped
+from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.workflows.input_changes import Snapshot
-from recovery.model.workflows.once_arguments import has_terms
+from recovery.model.workflows.once_arguments import has_terms, hash_values
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -59,9 +59,10 @@ PROMPT_REMEDY: Final = (
     "Code between steps runs again, so read what can vary, such as the time or a list of rows, with task.once. If a "
     "deploy has reworded the prompt, restore it and retry."
 )
-SAME_PROMPT: Final = (
-    "The agent {name!r} runs several times with the same prompt, so a replay tells those runs apart only by their "
-    "order. Name the subject in the prompt, or loop over a list from task.once."
+OTHER_SUBJECT: Final = "The agent's deps or history differ from those of its stored run with the same prompt"
+SUBJECT_REMEDY: Final = (
+    "Runs with the same prompt are matched by their order, so one might get another's output. Name the subject in the "
+    "prompt, or read what can vary, such as a list of rows, with task.once."
 )
 TOOL_CHANGED: Final = "A stored tool call no longer fits the agent's tools"
 TOOL_REMEDY: Final = (
@@ -96,6 +97,8 @@ class _Ledger:
     """What the agents have done in one run of a handler."""
 
     run_counts: Counter[str] = field(default_factory=Counter)
+    other_subjects: set[str] = field(default_factory=set)
+    """The agents and prompts of the runs whose `deps` or history differ from the stored ones."""
     reported_usd: Decimal = Decimal()
 
 
@@ -138,16 +141,16 @@ class _AgentRun:
         parts = [prompt] if isinstance(prompt, str) else prompt
         digest = hashlib.sha256(b"\0".join(map(_content_of, parts))).hexdigest()[:8]
         agent = _shortened(self.agent_name)
-        counts = _ledger().run_counts
-        counts[f"{agent} {digest}"] += 1
-        self.name = f"{agent} {digest} {counts[f'{agent} {digest}']}"
-        if counts[f"{agent} {digest}"] > 1 and (self.context.deps is not None or self.context.messages):
-            warn_once(SAME_PROMPT.format(name=self.agent_name))
+        kind = f"{agent} {digest}"
+        ledger = _ledger()
+        ledger.run_counts[kind] += 1
+        self.name = f"{kind} {ledger.run_counts[kind]}"
         self.load(await steps._names_ahead())
         starts = {name for name in self.stored_names if name.endswith(": start") and name.rsplit(" ", 3)[0] == agent}
         if starts and f"{self.name}: start" not in starts:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
         start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
+        start["subject"] = _subject_of(self.context)
 
         async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
             return start
@@ -156,6 +159,11 @@ class _AgentRun:
             return
         if first["content"] != start["content"]:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
+        if first.get("subject", start["subject"]) != start["subject"]:  # Older stored runs have no subject.
+            ledger.other_subjects.add(kind)
+        # A prompt that occurs once identifies its run. Its `deps` may then vary, as with a balance or the time.
+        if kind in ledger.other_subjects and (ledger.run_counts[kind] > 1 or f"{kind} 2: start" in starts):
+            _fail(OTHER_SUBJECT, SUBJECT_REMEDY)
         if first["files"] != start["files"]:
             warn_once(OTHER_FILE.format(name=self.agent_name))
             _stored_steps().note_difference(f"{self.name}: start")
@@ -496,6 +504,21 @@ def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     content = [(hashlib.sha256(_content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
     files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
     return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
+
+
+def _subject_of(context: RunContext[Any]) -> str:
+    """Hash what a run is about besides its prompt: the plain data and rows in `deps`, and what the user said before."""
+    deps = context.deps
+    members: Iterable[object] = [deps]
+    if isinstance(deps, dict):
+        members = deps.values()
+    elif isinstance(deps, list | tuple):
+        members = deps
+    elif not is_mapped(type(deps)) and (names := field_names(deps)):
+        members = [getattr(deps, name, None) for name in names]
+    parts = (part for message in context.messages for part in message.parts)
+    earlier_prompts = [part.content for part in parts if part.part_kind == "user-prompt"]
+    return hash_values([*members, *(prompt for prompt in earlier_prompts if isinstance(prompt, str))])
 
 
 def _watch(deps: object) -> Callable[[], bool]:

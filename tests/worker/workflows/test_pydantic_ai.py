@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import date
 from types import SimpleNamespace
 from typing import Annotated
@@ -36,6 +37,12 @@ def post(text: str) -> str:
 
 server.run("stdio")
 """
+
+
+@dataclass
+class Customer:
+    name: str
+    client: object
 
 
 @pytest.fixture
@@ -968,3 +975,49 @@ def test_11_35_an_agent_that_makes_progress_between_rejections_goes_on(shop, ai)
         return (await agent.run("Go.")).output
 
     assert (finished(shop, handler, max_attempts=2).result, ai.events) == ("Done.", ["mail"] * 4)
+
+
+@pytest.mark.parametrize("given_as", ["deps", "field", "history"])
+@pytest.mark.parametrize(
+    ("first", "replay", "state"),
+    [
+        ("ada bob", "ada bob cy", "done"),
+        ("ada bob", "bob cy", "failed"),
+        ("ada bob", "bob", "failed"),
+        ("ada", "bob cy", "failed"),
+    ],
+)
+def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as, first, replay, state):
+    agent = ai.agent()
+    customers = [first.split(), replay.split()]
+    app = App()
+
+    def options_for(name):
+        if given_as == "history":
+            request = ai.library.ModelRequest([ai.library.UserPromptPart(f"I am {name}.")])
+            return {"message_history": [request, ai.library.ModelResponse([ai.library.TextPart("Hello.")])]}
+        return {"deps": name if given_as == "deps" else Customer(name, client=object())}
+
+    @app.handler("offers")
+    async def offers(_, task):
+        for name in customers.pop(0):
+            await agent.run("Write the offer.", **options_for(name))
+        await task.named("pause").sleep(5)
+
+    task = run_request(shop, app, shop.send("offers", {}).task_id)
+    assert task.state == state
+    assert state == "done" or "deps or history differ" in task.reason
+
+
+def test_11_35_the_deps_of_a_single_run_may_vary(shop, ai):
+    agent = ai.agent()
+    balances = [10, 20]
+    app = App()
+
+    @app.handler("offers")
+    async def offers(_, task):
+        await agent.run("Write the offer.", deps={"balance": balances.pop()})
+        await task.sleep(5)
+
+    assert run_request(shop, app, shop.send("offers", {}).task_id).state == "done"
+    assert not balances
