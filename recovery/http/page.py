@@ -6,6 +6,7 @@ import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Final, TypeAlias
 from urllib.parse import urlencode
@@ -17,23 +18,29 @@ from starlette.staticfiles import StaticFiles
 
 from recovery.errors import RecoveryError
 from recovery.http.problems import Problem, problem_of
+from recovery.http.requests import BODY_BYTES_MAX
 from recovery.http.service import Service
 from recovery.http.views import bulk, lists, sending, task
 from recovery.http.views.chart import Charts
-from recovery.http.views.forms import COOKIE, checked_form, is_cross_origin, read_form
-from recovery.http.views.site import HEADERS, STATIC, Site, path_and_query, redirect, root_of
+from recovery.http.views.forms import COOKIE, Refusal, check_form_token, is_cross_origin, read_form, typed_texts
+from recovery.http.views.site import HEADERS, REFUSAL, STATIC, Site, path_and_query, redirect, root_of
 from recovery.http.views.visitors import visitor_of
 from recovery.model.excerpts import Reading, reading
 from recovery.model.messages import Access
 
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
+Act: TypeAlias = Callable[[Site, Request, Access, dict[str, str]], Awaitable[Response]]
 SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
 FROM_LINK: Final = ".link"
 """Follows the token in the cookie if a sign-in link has created it, so that it belongs to this session alone."""
-SAFE_REDIRECT_PATH: Final = re.compile(r"/(tasks|questions|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII)
+SAFE_REDIRECT_PATH: Final = re.compile(
+    r"/(tasks|questions|queues|schedules|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII
+)
 """Matches the paths that a sign-in may redirect to. These are pages of this service, never another site."""
 PATH_CHARACTERS_MAX: Final = 2_000
+SIGNED_OUT_BYTES_MAX: Final = 1024 * 1024
+"""The size limit of a form from somebody who is not signed in."""
 
 
 class Page:
@@ -54,8 +61,7 @@ class Page:
         """Return the Starlette routes of the web interface."""
         return [
             *self.views(),
-            Route("/send", self._require_sign_in(sending.show)),
-            Route("/send", self._require_sign_in(sending.send), methods=["POST"]),
+            self._route("/send", sending.show, sending.send),
             Route("/login", self.login, methods=["GET", "POST"]),
             Route("/login/{code}", self.login_once, methods=["GET"]),
             Route("/logout", self.logout, methods=["POST"]),
@@ -63,21 +69,24 @@ class Page:
 
     def views(self) -> list[Route | Mount]:
         """Return the routes that a mounted page has too."""
+        overview = partial(lists.overview, Charts(self._site))
         return [
-            Route("/", self._require_sign_in(partial(lists.overview, Charts(self._site)))),
-            Route("/questions", self._require_sign_in(lists.list_questions)),
-            Route("/tasks", self._require_sign_in(lists.list_tasks)),
-            Route("/tasks/{task:path}", self._require_sign_in(task.show)),
-            Route("/tasks/{task:path}", self._require_sign_in(task.act), methods=["POST"]),
-            Route("/all/{action}", self._require_sign_in(bulk.confirm)),
-            Route("/all/{action}", self._require_sign_in(bulk.act), methods=["POST"]),
-            Route("/queues", self._require_sign_in(lists.change_queue), methods=["POST"]),
-            Route("/schedules", self._require_sign_in(lists.run_schedule), methods=["POST"]),
+            self._route("/", overview),
+            self._route("/questions", lists.list_questions),
+            self._route("/tasks", lists.list_tasks),
+            self._route("/tasks/{task:path}", task.show, task.act),
+            self._route("/all/{action}", bulk.confirm, bulk.act),
+            self._route("/queues", lists.list_tasks, lists.change_queue),
+            self._route("/schedules", overview, lists.run_schedule),
             Mount("/static", StaticFiles(directory=STATIC)),
         ]
 
-    def _require_sign_in(self, show: Show) -> Callable[[Request], Awaitable[Response]]:
-        """Wrap a view so that it requires a signed-in user, and so that its errors are rendered as an error page."""
+    def _route(self, path: str, show: Show, act: Act | None = None) -> Route:
+        """Return the route of a page for signed-in users. `act` handles its forms.
+
+        If `act` refuses a form, `show` displays the page again, with the error and the user's text. Browsers show only
+        the response to the second click of a double-click. So `act` must act once, and respond the same way to both.
+        """
 
         async def answer(request: Request) -> Response:
             access = None
@@ -86,16 +95,48 @@ class Page:
                 token = request.cookies.get(COOKIE, "").removesuffix(FROM_LINK)
                 access = visitor.access if visitor else await self._service.access_of(token)
                 if access is None:
-                    return to_sign_in(request, root_of(request) + login_path(path_and_query(request)))
+                    return await self._ask_to_sign_in(request)
                 with reading(Reading.EXCERPTS):
-                    return await show(self._site, request, access)
+                    response = await self._submit(act, request, access) if act and request.method == "POST" else None
+                    return response or await show(self._site, request, access)
             except (RecoveryError, Problem) as error:
                 return await self._error(request, error, access)
 
-        return answer
+        return Route(path, answer, methods=["GET", "POST"] if act else ["GET"])
+
+    async def _submit(self, act: Act, request: Request, access: Access) -> Response | None:
+        """Handle a form. If it is refused, return None, and note that in the request for the page that follows."""
+        service = self._service
+        fields = await read_form(request, BODY_BYTES_MAX)
+        # The second click must see what the first has done, or it would count against the rate too.
+        turn = service.turns.take([("", access.token_id)], service.queue.settings.busy_seconds)
+        try:
+            check_form_token(request, fields)
+            async with turn if access.rate else nullcontext():
+                return await act(self._site, request, access, fields)
+        except (RecoveryError, Problem) as error:
+            request.scope[REFUSAL] = Refusal(problem_of(error), fields)
+            return None
+
+    async def _ask_to_sign_in(self, request: Request) -> Response:
+        """Lead to the sign-in form. If the user has submitted text, that form carries it back to its page."""
+        wanted = path_and_query(request)
+        is_own_form = request.method == "POST" and not is_cross_origin(request)
+        fields = await read_form(request, SIGNED_OUT_BYTES_MAX) if is_own_form else {}
+        if "form" in fields and typed_texts(fields):
+            return await self._sign_in_form(request, 403, wanted, fields)
+        return to_sign_in(request, root_of(request) + login_path(wanted))
+
+    async def _sign_in_form(
+        self, request: Request, status: int, wanted: str | None, kept: dict[str, str], *, is_wrong: bool = False
+    ) -> Response:
+        kept = {name: value for name, value in kept.items() if name not in ("token", "next", "form")}
+        wanted = safe_redirect_path(wanted)
+        return await self._site.render("login", request, None, status, is_wrong=is_wrong, wanted=wanted, kept=kept)
 
     async def _error(self, request: Request, error: RecoveryError | Problem, access: Access | None = None) -> Response:
-        problem = problem_of(error)
+        refusal = request.scope.get(REFUSAL)
+        problem = refusal.problem if refusal else problem_of(error)
         is_outage = problem.status == 503 and request.method == "GET"
         response = await self._site.render(
             "error", request, access, problem.status, problem=problem, is_outage=is_outage
@@ -106,21 +147,21 @@ class Page:
     async def login(self, request: Request) -> Response:
         """Show the sign-in form or, on POST, store its token in a cookie and redirect to the requested page."""
         if request.method == "GET":
-            return await self._site.render(
-                "login", request, None, is_wrong=False, wanted=safe_redirect_path(request.query_params.get("next"))
-            )
+            return await self._sign_in_form(request, 200, request.query_params.get("next"), {})
         try:
-            fields = await read_form(request)
+            fields = await read_form(request, SIGNED_OUT_BYTES_MAX)
             token = fields.get("token", "").strip()
             next_path = safe_redirect_path(fields.get("next"))
-            is_valid = not is_cross_origin(request) and await self._service.access_of(token) is not None
+            is_valid = await self._service.access_of(token) is not None
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)
-        return (
-            sign_in_response(request, token, next_path)
-            if is_valid
-            else await self._site.render("login", request, None, 403, is_wrong=True, wanted=next_path)
-        )
+        if not is_valid:
+            return await self._sign_in_form(request, 403, next_path, fields, is_wrong=True)
+        response = sign_in_response(request, token, next_path)
+        if typed_texts(fields) and next_path != "/":
+            # The browser repeats the POST there. It lacks the CSRF token, so the form comes back with its text.
+            response.status_code = 307
+        return response
 
     async def login_once(self, request: Request) -> Response:
         """Sign a user in as an operator through the single-use link that `recovery up` printed."""
@@ -128,7 +169,7 @@ class Page:
             return Response(headers=HEADERS)
         valid_until, name = self._links.pop(request.path_params["code"], (0.0, ""))
         if time.monotonic() > valid_until:
-            return await self._site.render("login", request, None, 403, is_wrong=True, wanted="/")
+            return await self._sign_in_form(request, 403, "/", {}, is_wrong=True)
         create = self._service.queue.create_token
         token = await self._service.call(create, name, operates=True, answers=True, expires_in=SIGNED_IN_SECONDS)
         if access := await self._service.access_of(token):
@@ -138,7 +179,10 @@ class Page:
     async def logout(self, request: Request) -> Response:
         """Sign the user out by deleting the cookie that holds the token. Revoke the token of a sign-in link."""
         try:
-            fields = await checked_form(request)
+            fields = await read_form(request)
+            if COOKIE not in request.cookies:  # The first click has deleted it.
+                return redirect(request, login_path(fields.get("next")))
+            check_form_token(request, fields)
             if (cookie := request.cookies.get(COOKIE, "")).endswith(FROM_LINK):
                 await self._service.revoke(cookie.removesuffix(FROM_LINK))
         except (RecoveryError, Problem) as error:

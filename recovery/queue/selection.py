@@ -76,12 +76,16 @@ def lists_retried(wanted: TaskFilter) -> bool:
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
-    """Yield the tasks that a bulk `retry` or `resolve` should act on: those that match and are not yet dealt with.
+    """Yield the tasks that a bulk `retry` or `resolve` should act on: those that match and are not yet dealt with."""
+    return filter(awaits_retry, matching_tasks(queue, wanted, after, newest=newest))
+
+
+def awaits_retry(task: Task) -> bool:
+    """Return whether an unsuccessful task is not yet dealt with.
 
     Child tasks are left out, because they are retried with their workflow. So are those that `if_open` has dropped.
     """
-    tasks = matching_tasks(queue, wanted, after, newest=newest)
-    return (task for task in tasks if task.caller is None and task.resolved_at is None and not _is_dropped(task))
+    return task.caller is None and task.retried_as is None and task.resolved_at is None and not _is_dropped(task)
 
 
 def with_unknown_outcome(queue: Queue, task_ids: list[str]) -> list[str]:

@@ -92,7 +92,7 @@ def check_forms(browser, remote, name, message_id, reason):
     assert page.text == browser.load(page.refresh).text
     task_id = remote.send(name, {}).task_id
     page = browser.load(f"/queues?{urlencode({'queue': name})}", do="pause", why=reason)
-    assert page.inputs["queue"] == name
+    assert page.inputs.get("exact", page.inputs["queue"]) == name
     assert "Unpause" in page.text
     assert f"/tasks/{task_id}" in browser.load(page.refresh).links
     assert f"/tasks?queue={quote(name)}" in browser.load("/").links

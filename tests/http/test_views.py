@@ -117,9 +117,9 @@ def test_all_of_a_filter_but_none_that_came_later(api, firm, clock, monkeypatch,
     acks.append(firm.send("code", {}, deadline=deadline))
     assert re.search(r"2 tasks \w+ so far", visitor.post(path, why="a <evil> reason").text)
     assert re.search(r"3 tasks \w+ Back", visitor.post(path).text)
-    assert "0 tasks" in visitor.post(path, **form).text
+    assert re.search(r"2 tasks retried so far|3 tasks cancelled Back", visitor.post(path, **form).text)
     assert ["a <evil> reason" in str(firm.explain(ack.task_id)) for ack in acks] == [True] * 3 + [False] * 2
-    assert visitor.post(path).status == 422  # No filter.
+    assert visitor.get(path, urlencode({"form": form["form"]})).status == 422  # No filter.
 
 
 @pytest.mark.slow

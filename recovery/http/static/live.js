@@ -32,6 +32,22 @@ function updateQuestions(fresh) {
   }
 }
 
+// While a form is open, the page stands still. Only the task's state changes, because the user decides by it.
+function updateState(fresh) {
+  const [shown, current] = [document, fresh].map((page) => page.querySelector("#live > .head .state"));
+  if (!shown || !current || shown.isEqualNode(current)) return;
+  shown.replaceWith(current);
+  document.querySelector(".next")?.classList.add("outdated");
+}
+
+// An update leads to the sign-in page when the sign-in has expired, unless that would lose the user's text.
+document.addEventListener("htmx:beforeOnLoad", (event) => {
+  const fields = document.querySelectorAll("main form[method=post] :is(textarea, input:not([type]))");
+  const isHeld = event.detail.xhr.getResponseHeader("HX-Redirect") && [...fields].some((field) => field.value);
+  document.getElementById("signed-out").hidden = !isHeld;
+  if (isHeld) event.preventDefault();
+});
+
 // The application around a mounted page may let browsers cache every response, so each refresh has a new address.
 document.addEventListener("htmx:configRequest", ({ detail }) => {
   if (detail.verb === "get") detail.parameters._ = Date.now();
@@ -39,11 +55,13 @@ document.addEventListener("htmx:configRequest", ({ detail }) => {
 
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   if (detail.target.id !== "live" || !detail.shouldSwap) return;
+  const fresh = new DOMParser().parseFromString(detail.serverResponse, "text/html");
   if (isInUse(detail.target)) {
     detail.shouldSwap = false;
+    updateState(fresh);
     return;
   }
-  updateQuestions(new DOMParser().parseFromString(detail.serverResponse, "text/html"));
+  updateQuestions(fresh);
   scrolled = [...detail.target.querySelectorAll(".long")].map((box) => [box.id, box.scrollTop]);
 });
 
@@ -59,5 +77,5 @@ document.addEventListener("htmx:afterRequest", ({ detail }) => {
 
 // On a phone, the filters would fill the first screen.
 document.addEventListener("DOMContentLoaded", () => {
-  if (matchMedia("(max-width: 44rem)").matches) document.getElementById("filters")?.removeAttribute("open");
+  if (matchMedia("(max-width: 44rem)").matches) document.querySelector("#filters:not([data-refused])")?.removeAttribute("open");
 });

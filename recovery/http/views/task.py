@@ -9,15 +9,14 @@ from starlette.responses import Response
 
 from recovery.errors import WrongState
 from recovery.http.problems import Problem
-from recovery.http.requests import BODY_BYTES_MAX, number_of
+from recovery.http.requests import number_of
 from recovery.http.service import actor, check_may_send, visible_part
-from recovery.http.views.forms import checked_form
 from recovery.http.views.site import Site, redirect
 from recovery.http.views.tree import tree_of
 from recovery.model.encoding.canonical import reply_id
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import Access, Task
-from recovery.model.states import ASKED, BLOCKED, DEAD, DONE, HOP_LIMIT, PENDING, TASK_ENDED, TASK_OPEN
+from recovery.model.states import ASKED, BLOCKED, CANCELLED, DEAD, DONE, HOP_LIMIT, PENDING, TASK_ENDED, TASK_OPEN
 from recovery.model.validation import checked_comment
 from recovery.model.workflows.steps import StepKind
 from recovery.queue.resolve_warnings import warnings_of_result
@@ -74,16 +73,17 @@ def can_resolve(task: Task) -> bool:
     return task.reason is not None and not (task.retried_as or task.is_question)
 
 
-async def act(site: Site, request: Request, access: Access) -> Response:
+async def act(site: Site, request: Request, access: Access, fields: dict[str, str]) -> Response:
     """Perform the action of the button that was pressed on a task's page, and redirect to the affected task."""
     call = site.service.call
     queue = site.service.queue
     task = await site.service.find_visible(request.path_params["task"], access)
-    fields = await checked_form(request, BODY_BYTES_MAX)
     task_id = task.task_id
     by = actor(access)
     why = fields.get("why")
     match fields.get("do"):
+        case "retry" if task.retried_as:  # If that retry has failed already, `Queue.retry` would make another.
+            task_id = task.retried_as
         case "retry":
             check_may_send(task, access)
             await site.service.use_rate(access)
@@ -98,12 +98,32 @@ async def act(site: Site, request: Request, access: Access) -> Response:
         case "close":
             await call(queue.resolve, task_id, by=by, why=why)
         case "cancel":
-            await call(queue.cancel, task_id, by, why, chain="chain" in fields)
+            if not await call(queue.cancel, task_id, by, why, chain="chain" in fields):
+                await _check_cancelled(site, task_id, access)
         case "replay":
-            await call(queue.replay, reply_id(task_id), by, why)
+            await _replay(site, task_id, access, why)
         case "answer":
             await _answer(site, task, fields, access)
     return redirect(request, f"/tasks/{task_id}")
+
+
+async def _check_cancelled(site: Site, task_id: str, access: Access) -> None:
+    """Raise Problem unless a task, or its latest retry, is cancelled."""
+    task = await site.service.find_visible(task_id, access)
+    if task.retried_as:
+        await _check_cancelled(site, task.retried_as, access)
+    elif task.state != CANCELLED:
+        ending = "ended" if task.state in TASK_ENDED else "passed its deadline"
+        raise Problem(409, f"It was too late to cancel this task. It had already {ending}.")
+
+
+async def _replay(site: Site, task_id: str, access: Access, why: str | None) -> None:
+    """Deliver a dead reply again. It is not an error if that has been done already."""
+    try:
+        await site.service.call(site.service.queue.replay, reply_id(task_id), actor(access), why)
+    except WrongState:
+        if await site.service.call(site.service.queue.replies, task_id, state=DEAD):
+            raise
 
 
 def _result_of(fields: dict[str, str]) -> Any:
@@ -116,7 +136,7 @@ async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access
     # A button submits the index of its choice, because browsers alter some characters in form values.
     numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}
     answer = numbered.get(fields["choice"]) if "choice" in fields else fields.get("answer")
-    if answer is None:
+    if answer is None or not answer.strip():
         raise Problem(422, "The answer is missing. Select one of the choices, or write an answer.", "answer")
     comment = checked_comment(fields.get("comment"))
     try:
