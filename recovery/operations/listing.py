@@ -18,7 +18,7 @@ from recovery.model.validation import is_text_key
 from recovery.operations.growth import STEP_SECONDS
 from recovery.operations.open_tasks import OpenTasks
 from recovery.repositories.sql.limits.start_limits import LimitSql
-from recovery.repositories.sql.tasks.turns import TurnSql
+from recovery.repositories.sql.tasks.turns import TurnSql, count_claimable
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.schema import Tables, in_state, is_parked
@@ -39,7 +39,7 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
     parked = _parked_counts(open_tasks.connection, open_tasks.tables.tasks)
     ended = _ended_counts(open_tasks.connection, open_tasks.tables) if with_ended else {}
     paused = WorkerSql(open_tasks.unit).pauses()
-    limits = _limits(open_tasks.unit)
+    limits = _limits(open_tasks)
     names = sorted({*open_tasks.by_queue, *parked, *ended, *paused, *limits})
     return [
         QueueStatus(
@@ -59,15 +59,21 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
     ]
 
 
-def _limits(unit: Unit) -> dict[str, QueueLimit]:
+def _limits(open_tasks: OpenTasks) -> dict[str, QueueLimit]:
     """Return the limits of each queue that has any, with the reason if they keep its waiting tasks from starting."""
+    unit = open_tasks.unit
     limits = LimitSql(unit).all()
     for queue, limit in limits.items():
         is_limited_by_tenant = limit.per_tenant and limit.reason is None
         if is_limited_by_tenant and (tenants := set(TurnSql.held_back_tenants(unit, queue, STEP_SECONDS))):
-            paused = tenants.intersection(pause.tenant for pause in limit.paused_tenants)
-            limited = f"their tenants are {'paused or ' if paused else ''}limited to {limit.per_tenant} at a time"
-            limits[queue] = replace(limit, reason=limited if tenants - paused else TENANTS_PAUSED)
+            paused = [pause.tenant for pause in limit.paused_tenants if pause.tenant in tenants]
+            waiting = sum(row.waiting for row in open_tasks.by_queue.get(queue, []))
+            are_most_paused = 2 * sum(count_claimable(unit, queue, paused).values()) > waiting
+            if tenants.difference(paused):
+                limited = f"{'paused or ' if are_most_paused else ''}limited to {limit.per_tenant} at a time"
+                limits[queue] = replace(limit, reason=f"their tenants are {limited}")
+            elif are_most_paused:
+                limits[queue] = replace(limit, reason=TENANTS_PAUSED)
     return limits
 
 

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from recovery import App, Message
+from recovery import App, Message, WorkerSlots
 from recovery.http.views import bulk
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite
@@ -232,6 +232,21 @@ def test_8_17_the_form_sends_to_a_task_function(firm, owner):
     run_claimable(firm, app)
     assert [task.result for task in firm.tasks()] == [1, 77]
     assert '<datalist id="functions"><option value="invoice">' in owner.get("/send").html
+
+
+def test_17_8_a_pause_is_not_the_reason_for_another_tenants_backlog(firm, boss):
+    firm.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 1, 1)])
+    firm.send("default", {})
+    firm.claim("w")
+    firm.pause("default", tenant="a")
+    firm.send("default", {}, tenant="a")
+    assert "Tasks wait because their tenants are paused" in boss.get("/").text
+    firm.send_all([Message("default", {}, tenant="b")] * 60)
+    assert "Tasks wait because" not in boss.get("/").text
+    assert "1 of 1 slots busy" in boss.text
+    firm.limit("default", per_tenant=1)
+    firm.claim("w")
+    assert "Tasks wait because their tenants are limited to 1 at a time" in boss.get("/").text
 
 
 def test_17_13_the_page_names_five_more_paused_tenants_and_unpauses_them(firm, boss):
