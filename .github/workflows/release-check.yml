@@ -30,5 +30,5 @@ jobs:
       - name: Install the programs that the tests need
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends pgbouncer redis-server uwsgi-core uwsgi-plugin-python3
+          sudo apt-get install -y -qq --no-install-recommends pgbouncer redis-server uwsgi-core uwsgi-plugin-python3 nginx-light
       - run: make release-check-${{ matrix.part }}

@@ -1,5 +1,7 @@
 """Opens the page in a browser, checks what it shows, and presses its buttons."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
@@ -37,6 +39,12 @@ def look(page):
         assert page.evaluate(CUT_OFF) == []
     page.set_viewport_size(size)
     page.dispatch_event("body", "pointerup")
+
+
+def in_thread(function, *arguments):
+    """Playwright runs an event loop in the main thread, so a worker needs another."""
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
 
 
 def press(page, button, why=None):

@@ -1,7 +1,6 @@
 """The page for people, in a real browser: a person presses every button, and axe looks at every page."""
 
 import re
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -11,7 +10,7 @@ from recovery import Message, Queue, handlers
 from recovery.remote.webhooks import WebhookReceiver
 from recovery.testing import run_claimable
 from recovery.worker.dispatcher import Dispatcher
-from tests.http.browser.browsing import look, press
+from tests.http.browser.browsing import in_thread, look, press
 from tests.http.browser.browsing import page as page
 from tests.plugins.commands import line, on_sqlite, wait_for
 from tests.plugins.service import Api, ApiInThread
@@ -76,12 +75,6 @@ def test_a_person_presses_every_button(command, page):
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_label("Token")).to_be_visible()
     look(page)
-
-
-def in_thread(function, *arguments):
-    """Playwright runs an event loop in the main thread, so a worker needs another."""
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(function, *arguments).result()
 
 
 def tap(page, role, name):
