@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Sequence
@@ -25,7 +26,7 @@ from recovery.repositories.sql.tasks.lists import function_name
 from recovery.repositories.sql.tasks.time_ranges import number_range
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
-from recovery.storage.backends.sql import unindexed_text
+from recovery.storage.backends.sql import json_values, unindexed_text
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
 from recovery.storage.settings import Settings
@@ -122,7 +123,7 @@ class WorkloadSql(Sql):
         if function is not None:
             started = started.where(function_name(self.tables) == function)
         if tenants:
-            started = started.where(tasks.c.tenant.in_(tenants))
+            started = started.where(is_of_tenants(tasks, tenants))
         totals = (sa.select(sa.func.sum(sample.restrict(started).subquery().c.weight)) for sample in self._samples)
         return float(sum(self.execute(total).scalar() or 0 for total in totals))
 
@@ -274,3 +275,9 @@ class WorkloadSql(Sql):
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])
         return [sample for top, below in ranges for sample in sampler.samples(below + 1, top, exact_count, SAMPLES)]
+
+
+def is_of_tenants(tasks: sa.Table, tenants: Sequence[str | None]) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a task has one of these tenants. They may be more than a statement's parameters."""
+    names = json_values(sa.literal(json.dumps(tenants))).table_valued("value")
+    return tasks.c.tenant.in_(sa.select(names.c.value))

@@ -15,9 +15,10 @@ from recovery.model.messages import QueueStatus
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, BacklogHistory
 from recovery.operations.open_tasks import SAMPLES
 from recovery.operations.sampling import Sample, complete_sample, is_in_share, is_work
-from recovery.operations.workload_statistics import WorkloadSql
+from recovery.operations.workload_statistics import WorkloadSql, is_of_tenants
 from recovery.repositories.sql.common import Sql, cached_alias, first_by
 from recovery.repositories.sql.entries import TASK, EntryKind
+from recovery.repositories.sql.limits.tenant_pauses import pause_of
 from recovery.repositories.sql.messages.keys import SEPARATOR, waits_for_key
 from recovery.repositories.sql.retention.deleted_runs import DROPPED, DeletedRunSql
 from recovery.repositories.sql.retries.put_off import waiting_since
@@ -66,7 +67,7 @@ class BacklogSql(Sql):
         self.now = workload.now
         self._by_queue: dict[str, list[Backlog]] = {}
         self._paused_claimable: dict[str, dict[str, int]] = {}
-        self._paused_tenants: dict[str, list[str]] = {}
+        self._queues_with_pauses: set[str] = set()
 
     def function_counts(self, status: QueueStatus) -> Counter[str | None]:
         """Estimate how many tasks of a queue's backlog each function has."""
@@ -96,8 +97,10 @@ class BacklogSql(Sql):
         and the one with the most newly blocked tasks.
         """
         if status.queue not in self._by_queue:
-            paused = self._paused_tenants[status.queue] = list(status.limit.operators_pauses()) if status.limit else []
-            self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, paused)
+            paused = status.limit.operators_pauses() if status.limit else {}
+            if paused:
+                self._queues_with_pauses.add(status.queue)
+            self._paused_claimable[status.queue] = count_claimable(self.unit, status.queue, list(paused))
             overall, *of_keys = self._read_backlogs(status)
             if status.limit is not None and status.limit.per_tenant:
                 tenants = TurnSql.held_back_tenants(self.unit, status.queue, STEP_SECONDS)
@@ -112,7 +115,7 @@ class BacklogSql(Sql):
         if status.blocked > status.event_waits:
             tasks = self.tables.tasks
             is_counted = waits_for_key(tasks, self.now) & (tasks.c.queue == status.queue)
-            is_counted &= tasks.c.tenant.in_(self._paused_tenants[status.queue])
+            is_counted &= ~self._is_unpaused(status.queue)
             rows: Any = self.execute(sa.select(tasks.c.tenant, sa.func.count()).where(is_counted).group_by("tenant"))
             counts.update(dict(rows.all()))
         return counts
@@ -188,9 +191,11 @@ class BacklogSql(Sql):
 
     def _is_unpaused(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that no operator has paused a task's tenant. Only such tasks form a backlog."""
-        tenant = self.tables.tasks.c.tenant
-        paused = self._paused_tenants.get(queue)
-        return tenant.is_(None) | tenant.not_in(paused) if paused else sa.true()
+        if queue not in self._queues_with_pauses:
+            return sa.true()
+        pauses = self.tables.tenant_pauses
+        pause = pause_of(pauses, queue, self.tables.tasks.c.tenant).where(pauses.c.ends_at.is_(None))
+        return pause.scalar_subquery().is_(None)
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
         """Build the SQL condition that a blocked task waits behind real work, and not behind a sleep or a question.
@@ -240,7 +245,7 @@ class BacklogSql(Sql):
         if backlog.key is not None:
             is_member &= unindexed_text(tasks.c.key) == backlog.key
         if backlog.tenants:
-            is_member &= tasks.c.tenant.in_(backlog.tenants)
+            is_member &= is_of_tenants(tasks, backlog.tenants)
         earliest = self.now - history.steps * STEP_SECONDS
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)

@@ -11,7 +11,7 @@ from recovery import InvalidEnvelope, Later, Misconfigured, Postponed, Queue, Ta
 from recovery.model.messages import WorkerSlots
 from recovery.storage.migrate import downgrade
 from recovery.worker import Worker
-from tests.contract.tasks.turns import claim_all, is_ready, letters, run_one_by_one, send
+from tests.contract.tasks.turns import claim_all, is_ready, letters, pause_tenants, run_one_by_one, send
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite
 from tests.plugins.databases import only_postgresql
@@ -333,6 +333,30 @@ def test_17_12_tasks_behind_keys_count_for_their_tenant(queue, clock):
         ("falling_behind", 189),
     ]
     assert [(status.tenant, status.waiting) for status in overview.tenants] == [("a", 300), ("b", 190)]
+
+
+@pytest.mark.slow
+def test_17_12_the_overview_works_with_more_paused_tenants_than_a_statement_has_parameters(queue, clock):
+    pause_tenants(queue, ["a", *(f"tenant {number}" for number in range(70_000))])
+    send(queue, "aa" + "b" * 30)
+    send(queue, "aaabb", key="k")
+    clock.advance(600)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
+    overview = queue.overview()
+    assert [concern.count for concern in overview.attention if concern.kind == "tenant_paused"] == [5]
+    assert len(overview.queues[0].limit.paused_tenants) == 70_001
+
+
+@pytest.mark.release(part="soaks")
+def test_17_12_the_overview_works_with_a_backlog_of_that_many_tenants_that_handlers_have_paused(queue, clock):
+    tenants = [f"tenant {number}" for number in range(70_000)]
+    pause_tenants(queue, tenants, until=clock.now + 3_600)
+    for first in range(0, len(tenants), 10_000):
+        send(queue, tenants[first : first + 10_000])
+    clock.advance(1_200)
+    queue.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 3, 0)])
+    (status,) = queue.overview().queues
+    assert (status.waiting, status.limit.reason) == (70_000, "their tenants are paused")
 
 
 def test_17_13_the_overview_lists_the_tenants_with_the_most_waiting_tasks(queue, clock):

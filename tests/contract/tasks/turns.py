@@ -32,3 +32,10 @@ def is_ready(queue):
         return ReadinessSql(Unit(connection, queue.settings)).of_queues(["default"])["default"]
 
     return queue.runtime.transactions.read(read).ready_seconds is not None
+
+
+def pause_tenants(queue, tenants, until=None):
+    """Store many pauses at once, in a queue that has a `per_tenant` limit."""
+    rows = [{"queue": "default", "tenant": tenant, "ends_at": until} for tenant in tenants]
+    with queue.engine.begin() as connection:
+        connection.execute(queue.settings.tables.tenant_pauses.insert(), rows)

@@ -24,6 +24,7 @@ from recovery.repositories.sql.readiness import ReadinessSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.worker.dispatcher import Dispatcher
+from tests.contract.tasks.turns import pause_tenants
 from tests.migrations.samples import run_script
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.seeds import SEEDS_VARIABLE
@@ -536,3 +537,31 @@ def test_17_10_a_claim_costs_the_same_however_many_tasks_and_tenants_wait(databa
             work_on(name)
             measure(name, work_on, name)
         measure.check(dict.fromkeys(waiting, measure.costs["few"]), factor=1.2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_analyzed_empty", [False, True])
+def test_17_12_a_claim_costs_the_same_however_many_other_tenants_are_paused(database_url, clock, is_analyzed_empty):
+    """Tenants that have no claimable task cost nothing, and those that have one only when their turn comes."""
+    without_autovacuum(database_url)
+    if is_analyzed_empty:
+        run_script(database_url, "ANALYZE;")
+    with Queue.open(database_url, principal="me", clock=clock) as queue:
+        queue.limit("default", per_tenant=4)
+        queue.send_all(Message("default", {}, tenant=f"a{number}") for number in range(500))
+        measure = Meter(queue.engine)
+
+        def work_on():
+            for _ in range(10):
+                claims = queue.claim_batch("w", 4)
+                assert [claim.tenant[0] for claim in claims] == ["a"] * 4
+                queue.finish_batch([(claim, None) for claim in claims])
+
+        work_on()
+        measure("claims", work_on)
+        before = dict(measure.costs)
+        tenants = [f"b{number}" for number in range(10_000)]
+        pause_tenants(queue, tenants)
+        queue.send_all(Message("default", {}, tenant=tenant) for tenant in tenants[:500])
+        measure("claims", work_on)
+        measure.check(before, factor=1.5)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import starmap
+from typing import Any
+
 import sqlalchemy as sa
 
 from recovery.model.queue_limits import TenantPause
@@ -21,12 +24,20 @@ class TenantPauseSql(Sql):
         row = {"queue": queue, "tenant": pause.tenant, "ends_at": pause.until, "owner": pause.by, "reason": pause.why}
         self.execute(self.backend.insert_new(pauses, "queue", "tenant").values(row))
 
-    def of_queue(self, queue: str) -> tuple[TenantPause, ...]:
-        """Return the current pauses of a queue, sorted by tenant."""
+    def of_queue(self, queue: str, tenant: str | None = None) -> tuple[TenantPause, ...]:
+        """Return the current pauses of a queue, sorted by tenant, or only that of `tenant`."""
         pauses = self.tables.tenant_pauses
         columns = (pauses.c.ends_at.label("until"), pauses.c.owner.label("by"), pauses.c.reason.label("why"))
         rows = sa.select(pauses.c.tenant, *columns).where(is_current(pauses, queue))
-        return tuple(TenantPause(**row._asdict()) for row in self.execute(rows.order_by(pauses.c.tenant)))
+        if tenant is not None:
+            rows = rows.where(pauses.c.tenant == tenant)
+        return tuple(starmap(TenantPause, self.execute(rows.order_by(pauses.c.tenant)).all()))
+
+    def has_operators_pause(self, queue: str) -> bool:
+        """Return whether an operator has paused any tenant of a queue."""
+        pauses = self.tables.tenant_pauses
+        is_wanted = (pauses.c.queue == queue, pauses.c.ends_at.is_(None))
+        return bool(self.execute(sa.select(sa.exists().where(*is_wanted))).scalar())
 
     def end(self, queue: str, tenant: str) -> bool:
         """End a tenant's pause. Return False if it had none."""
@@ -43,3 +54,9 @@ class TenantPauseSql(Sql):
 def is_current(pauses: sa.Table, queue: str | sa.ColumnElement[str]) -> sa.ColumnElement[bool]:
     """Build the SQL condition that a pause belongs to a queue, and has not ended."""
     return (pauses.c.queue == queue) & (pauses.c.ends_at.is_(None) | (pauses.c.ends_at > NOW_ONCE))
+
+
+def pause_of(pauses: sa.Table, queue: str | sa.ColumnElement[str], tenant: sa.ColumnElement[str]) -> sa.Select[Any]:
+    """Build the subquery for a tenant's current pause. As a scalar subquery, it is one lookup, and never a join."""
+    rows = sa.select(pauses.c.tenant).where(is_current(pauses, queue), pauses.c.tenant == tenant)
+    return rows.correlate_except(pauses)

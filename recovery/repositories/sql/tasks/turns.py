@@ -2,7 +2,7 @@
 
 A partial index sorts the pending tasks of each priority into groups, one for each tenant (`turn_group`). A claim goes
 round these groups in the order of their names, and begins after the tenant that had the last turn. It needs one index
-lookup for each group that it visits, however many tasks or tenants there are.
+lookup for each group that it visits, however many tasks or tenants there are, and one for its tenant's pause.
 
 Two kinds of tasks are not in their tenant's group until a claim puts them there:
 
@@ -25,6 +25,7 @@ from recovery.model import states
 from recovery.model.workload import slots_of
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.limits.start_limits import LimitRow, LimitSql, TenantUsage
+from recovery.repositories.sql.limits.tenant_pauses import pause_of
 from recovery.repositories.sql.queries import each_priority
 from recovery.repositories.sql.rows import Row
 from recovery.repositories.sql.tasks.claimable import (
@@ -100,7 +101,7 @@ class TurnSql(Sql):
         if any(level.has_ended_delay or level.has_unindexed for level in levels):
             return UNKNOWN_PLACES
         tenants = {tenant for level in levels for tenant in self._next_tenants(level.priority, 2)}
-        return sum(map(self._usage.starts, tenants))
+        return sum(map(self._usage.room, tenants))
 
     @classmethod
     def held_back_tenants(cls, unit: Unit, queue: str, seconds: float) -> list[str | None]:
@@ -112,12 +113,13 @@ class TurnSql(Sql):
         if limit is None or not limit.per_tenant:
             return []
         turns = cls(unit, limit)
+        stopped = [*turns._usage.full_tenants(), *(pause.tenant for pause in LimitSql(unit).paused_tenants(limit))]
         held_back: set[str | None] = set()
         late: set[str | None] = set()
         for level in turns._priorities():
             late.update(turns._waiting(level.priority, turns._next_tenants(level.priority, REGROUPED_MAX), seconds))
-            held_back.update(turns._waiting(level.priority, turns._usage.stopped_tenants(), 0.0))
-        if late and sum(map(turns._usage.starts, late)) > min(turns._idle_slots(), limit.starts()):
+            held_back.update(turns._waiting(level.priority, stopped, 0.0))
+        if late and sum(map(turns._usage.room, late)) > min(turns._idle_slots(), limit.starts()):
             return []
         return list(held_back | late)
 
@@ -141,7 +143,7 @@ class TurnSql(Sql):
         parameters = self._parameters(priority) | {"with_isolated": with_isolated}
         wanted = count
         while tenants := self._next_tenants(priority, wanted):
-            starts = {tenant: min(count, self._usage.starts(tenant)) for tenant in tenants}
+            starts = {tenant: min(count, self._usage.room(tenant)) for tenant in tenants}
             depth = min(math.ceil(wanted / len(tenants)), max(starts.values()))
             locked = self.fetch(SearchRow, statement, **parameters, groups=_groups(tenants), limit=depth)
             by_tenant: dict[str | None, list[SearchRow]] = {tenant: [] for tenant in tenants}
@@ -160,9 +162,10 @@ class TurnSql(Sql):
         """Return the next tenants that have tasks and may start one, in the order of their turns."""
         last_tenants = self._limit.last_tenants()
         after = _group_of(last_tenants[str(priority)]) if str(priority) in last_tenants else DELAYED_GROUP
-        stopped = _groups(self._usage.stopped_tenants())
-        parameters = self._parameters(priority) | {"after": after, "groups": stopped, "limit": count}
-        return [row.tenant or None for row in self.fetch(TenantRow, _next_tenants(self.tables), **parameters)]
+        full = _groups(self._usage.full_tenants())
+        parameters = self._parameters(priority) | {"after": after, "groups": full, "limit": count}
+        statement = _next_tenants(self.tables, with_pauses=LimitSql(self.unit).has_pauses(self._limit))
+        return [row.tenant or None for row in self.fetch(TenantRow, statement, **parameters)]
 
     def _parameters(self, priority: int) -> dict[str, Any]:
         return {"of_queue": self._limit.queue, "of_priority": priority}
@@ -236,8 +239,8 @@ def _index_oldest(tables: Tables) -> sa.Executable:
 
 
 @cache
-def _next_tenants(tables: Tables) -> sa.Executable:
-    """Build the query for the `:limit` tenants that follow the group `:after`, leaving out those in `:groups`."""
+def _next_tenants(tables: Tables, *, with_pauses: bool) -> sa.Executable:
+    """Build the query for the `:limit` tenants that follow the group `:after`, and are not paused or in `:groups`."""
     tasks: Any = tables.tasks.alias("t")
     group = turn_group(tasks)
 
@@ -252,6 +255,8 @@ def _next_tenants(tables: Tables) -> sa.Executable:
     # UNION stops when a group repeats. Both databases compute only as many rows as the outer query reads.
     groups = groups.union(sa.select(following(groups.c.name)).select_from(groups))
     is_wanted = groups.c.name.is_not(None) & groups.c.name.not_in(sa.select(_listed_groups().c.value))
+    if with_pauses:
+        is_wanted &= pause_of(tables.tenant_pauses, QUEUE, _tenant_of(groups.c.name)).scalar_subquery().is_(None)
     return sa.select(_tenant_of(groups.c.name)).where(is_wanted).limit(LIMIT)
 
 
