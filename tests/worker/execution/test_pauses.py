@@ -198,6 +198,71 @@ def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, mo
     assert not shop.has_open()
 
 
+def count_put_off(queue):
+    return sum(task.fence - task.attempts for task in sent(queue))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("slots", [1, 4])
+def test_4_17_a_trial_claims_few_of_many_paused_retries_and_its_success_frees_all(shop, start, slots):
+    billing = Billing(shop, slots=slots)
+    billing.error = ConnectionError
+    billing.send(150)
+    fleet = start(billing.app)
+    fleet.live(20)
+    fleet.live(600, tick_seconds=10)
+    assert count_put_off(shop) <= 150 + 10 * 40
+    assert sum(task.attempts - 1 for task in sent(shop)) in (9, 10)
+    assert shop.count_tasks(state="failed") == 0
+    billing.error = None
+    fleet.live(80)
+    assert shop.count_tasks(state="done") == 150
+
+
+def test_4_17_a_new_worker_frees_the_retries_that_an_earlier_one_has_put_off(shop, start, clock):
+    billing = Billing(shop)
+    billing.error = ConnectionError
+    billing.send(26)
+    with pytest.MonkeyPatch.context() as patches, Fleet(clock, [Worker(shop, billing.app)], patches).running() as fleet:
+        fleet.live(20, tick_seconds=20)
+    assert max(task.available_at for task in sent(shop)) > clock.now + 300
+    billing.error = None
+    start(billing.app).live(60, tick_seconds=20)
+    assert shop.count_tasks(state="done") == 26
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_4_17_a_large_pause_lets_no_retry_expire_even_if_its_worker_is_late(open_queue, clock, monkeypatch):
+    shop = open_queue(principal="shop", lease_seconds=60)
+    billing = Billing(shop)
+    billing.send(60, is_bad=True, expires_in=4_000)
+    for claim in shop.claim_batch("earlier worker", 60):
+        shop.fail(claim, "refused", delay=0)
+    clock.advance(3_400)
+    with Fleet(clock, [Worker(shop, billing.app)], monkeypatch).running() as fleet:
+        fleet.live(610)
+    assert {task.state for task in sent(shop)} == {"failed"}
+
+
+@pytest.mark.release(part="soaks")
+@pytest.mark.timeout(1_200)
+@only_sqlite
+def test_4_17_with_the_defaults_an_outage_of_eight_hours_fails_no_task(shop, start):
+    app = App()
+    provider = {}
+    charge = app.task(lambda: provider["answer"], name="charge")
+    fleet = start(app)
+    for _ in range(8 * 60):
+        shop.send_all(charge.message() for _ in range(10))
+        fleet.live(60, tick_seconds=20)
+    assert count_put_off(shop) <= 15 * 4_800
+    provider["answer"] = "paid"
+    fleet.live(120)
+    fleet.live(4 * 3_600, tick_seconds=600)  # The last trials wait for their own backoff.
+    assert shop.count_tasks(state="done") == 4_800
+
+
 @pytest.mark.slow
 @only_sqlite
 def test_4_17_an_outage_may_change_its_error(shop, start, monkeypatch):
