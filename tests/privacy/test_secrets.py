@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import tracemalloc
 from functools import partial
 
 import pytest
@@ -19,6 +20,7 @@ from recovery import (
     open_engine,
 )
 from recovery.__main__ import main
+from recovery.model.secrets import Secrets as KnownSecrets
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, AUTH_B, SETTINGS, envelope
 from tests.privacy.leaks import Logs, Secrets, shown
@@ -196,3 +198,16 @@ def test_8_6_a_password_of_an_open_database(database_url, postgres_server, secre
         things = [queue, receiver, queue.settings, engine, engine.url, engine.pool, str(engine.url)]
         engine.dispose()
     assert secrets.found_in([*logs.texts, *shown(caught.value), repr(things)]) == set()
+
+
+def test_8_21_a_long_secret_costs_no_memory_until_a_text_is_long_enough_to_quote_it():
+    upload = "a b/c" * 20_000
+    secrets = KnownSecrets()
+    tracemalloc.start()
+    secrets.add(upload)
+    secrets.add("hunter2")
+    assert secrets.masked("hunter2") == "***"
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < len(upload)
+    assert [secrets.masked(text) for text in (upload, upload.replace(" ", "%20"))] == ["***", "***"]
