@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 import sqlalchemy as sa
 
-from recovery import App, InvalidEnvelope, Message, Queue
+from recovery import App, InvalidEnvelope, Message, PayloadCollision, Queue
 from recovery.model.excerpts import LARGE_CHARACTERS, Reading, reading
 from recovery.operations import move
 from recovery.operations.maintenance import purge_tasks
@@ -286,3 +286,24 @@ def test_9_26_a_move_is_bounded_in_bytes(queue, database_url, empty_url, monkeyp
     with Queue.open(empty_url) as moved:
         assert all(len(json.dumps(task.payload)) < LARGE_CHARACTERS for task in listed(moved))
         assert moved.tasks()[0].payload == scan(8)
+
+
+def test_2_4_send_all_stores_long_payloads_in_several_statements_but_in_order_and_atomically(queue, monkeypatch):
+    monkeypatch.setattr(large_values, "STATEMENT_CHARACTERS_MAX", 1_000)
+    sizes = [2_000, 1, 1, 600, 600, 2_000, 1]
+    messages = [Message("default", scan(user, "x" * size), message_id=str(user)) for user, size in enumerate(sizes)]
+    queue.send(messages[3])
+    with pytest.raises(PayloadCollision):
+        queue.send_all([messages[0], messages[5], Message("default", {}, message_id="3")])
+    assert queue.count_tasks() == 1
+    inserts = []
+
+    def keep(_connection, statement, *_):
+        if getattr(statement, "table", None) is TABLES.inbox:
+            inserts.append(statement)
+
+    sa.event.listen(queue.engine, "before_execute", keep)
+    acks = queue.send_all(messages)
+    assert len(inserts) == 5
+    assert [ack.duplicate for ack in acks] == [user == 3 for user in range(7)]
+    assert [claim.payload["user"] for claim in queue.claim_batch("w", 10)] == [3, 0, 1, 2, 4, 5, 6]

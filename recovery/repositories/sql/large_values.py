@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from itertools import accumulate
 from typing import Any, Final
@@ -18,6 +18,8 @@ PAYLOAD: Final = "payload"
 RESULT: Final = "result"
 COPIED_COLUMNS: Final = ("hops", "parent", "root", "traceparent", "title", "carried")
 """The columns of the inbox that SQLite can reach only by reading through the payload before them."""
+STATEMENT_CHARACTERS_MAX: Final = 2 * 1024 * 1024
+"""The size of the payloads that one INSERT takes. For several rows, both databases first make a copy of all of them."""
 
 
 class ExcerptSql(Sql):
@@ -52,6 +54,20 @@ class ExcerptSql(Sql):
 def count_fitting(sizes: Sequence[int]) -> int:
     """Return how many items of these sizes in bytes, from the first on, fit into one batch. The first always does."""
     return max(sum(total <= BATCH_BYTES_MAX for total in accumulate(sizes)), min(len(sizes), 1))
+
+
+def split_by_payload(rows: Iterable[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """Split new rows of the inbox, in their order, into those of each INSERT. A long payload gets its own."""
+    part: list[dict[str, Any]] = []
+    characters = 0
+    for row in rows:
+        characters += len(row[PAYLOAD])
+        if part and characters > STATEMENT_CHARACTERS_MAX:
+            yield part
+            part = []
+            characters = len(row[PAYLOAD])
+        part.append(row)
+    yield part
 
 
 def is_excerpt_of(excerpts: sa.FromClause, tasks: sa.FromClause, part: str) -> sa.ColumnElement[bool]:
