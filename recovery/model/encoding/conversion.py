@@ -14,7 +14,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
@@ -23,6 +23,8 @@ from recovery.model.encoding.binary import dumped_with_binary, has_binary
 from recovery.model.encoding.comparison import field_names, is_equal, mapped_objects
 from recovery.model.encoding.sets import with_sorted_sets
 from recovery.model.messages import Envelope, Message
+
+JSON_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def is_model(value: object) -> bool:
@@ -62,7 +64,7 @@ class Conversion:
 
     def _converted(self, value: Any, levels: int, in_dataclass: bool) -> Any:
         self._values_left -= 1
-        if levels < 0 or self._values_left < 0:
+        if type(value) in JSON_SCALARS or levels < 0 or self._values_left < 0:
             return value
         if hasattr(type(value), "__pydantic_serializer__"):
             for row in mapped_objects(value) if "sqlmodel" in sys.modules else ():
