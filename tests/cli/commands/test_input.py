@@ -25,12 +25,13 @@ def test_a_file_of_messages_is_read_and_any_other_argument_is_a_text(command):
     for arguments in (["a.jsonl"], ["--file", "b"], ["b"], ["-"], ["--text", "a.jsonl"], ["x" * 5000]):
         ran = command.run("send", "--as", "me", *arguments, stdin=line("c"))
         assert (ran.code, ran.err) == (0, "")
-    assert "is sent as text" in command.run("send", "--as", "me", "missing.jsonl").err
+    assert "There is no file 'missing.jsonl'" in command.run("send", "--as", "me", "missing.jsonl").err
+    assert "give each a message_id" in command.run("send", "--as", "me", "--id", "once", "a.jsonl").err
     assert command.run("send", "--as", "me", ".").code == 0
     assert command.run("send", "--as", "me", "bad.jsonl").code == 1
     for arguments in (["--file", "missing"], ["--file", "."], ["a.jsonl", "b"], ["fix", "it"], ["x", "--text", "y"]):
         assert command.run("send", "--as", "me", *arguments).code == 2
-    texts = ["a.jsonl", "x" * 5000, "missing.jsonl", "."]
+    texts = ["a.jsonl", "x" * 5000, "."]
     assert payloads(command) == [{"n": 1}] * 3 + [{"prompt": text} for text in texts]
 
 
