@@ -7,11 +7,14 @@ import subprocess
 import sys
 import threading
 import time
+import venv
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from recovery import Misconfigured, Queue
+from recovery.agents.coding import pipelines
 from recovery.agents.coding.agent import AgentHandler
 from recovery.agents.programs.runs import runs_folder
 from recovery.worker import Worker
@@ -19,6 +22,7 @@ from tests.plugins.agents import git
 from tests.plugins.commands import on_sqlite, wait_for
 
 pytestmark = pytest.mark.long_module
+in_release = partial(pytest.param, marks=pytest.mark.release(part="agents"))
 CLAUDE = """#!/bin/sh
 cat > "$HOME/prompt"; echo "$5" >> "$HOME/flags"; pwd > "$HOME/place"
 . "$HOME/turn" >&2
@@ -155,20 +159,153 @@ def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(repo, ca
     assert "Warning" not in caplog.text
 
 
+def install_cart(repo, module="cart.py"):
+    """Commit a Python project, and install it as `pip install -e .` would. Return the `python` and its `.pth` file."""
+    (repo.folder / "src" / module).parent.mkdir(parents=True)
+    (repo.folder / "src" / module).write_text("TOTAL = 5\n")
+    repo.commit(repo.folder)
+    venv.create(repo.home / "environment", symlinks=True)
+    (packages,) = repo.home.glob("environment/lib/python*/site-packages")
+    (packages / "cart.pth").write_text(str(repo.folder / "src"))
+    return repo.home / "environment/bin/python", packages / "cart.pth"
+
+
+@pytest.mark.parametrize(
+    ("module", "command"),
+    [
+        ("cart.py", "{python} -c 'import cart'"),
+        in_release("cart.py", "{python} -c 'import cart; assert cart.TOTAL == 6'"),
+        in_release("cart.py", "{python} -m cart"),
+        in_release("cart/__init__.py", "cd ~; env {python} -c 'import cart'"),
+        in_release("cart/till.py", "mkdir cart; touch cart/a.py; {python} -c 'import cart.a, cart.till'"),
+        in_release("cart.py", "PYTHONPATH=tests {python} -c 'import cart'"),
+    ],
+)
+def test_15_22_a_check_of_the_users_own_checkout_pauses_the_queue_and_only_it_is_repeated(repo, module, command):
+    python, _ = install_cart(repo, module)
+    task_id = repo.send(max_attempts=1)
+    repo.work(f"echo 'TOTAL = 6' > src/{module}", check=command.format(python=python))
+    task = repo.queue.task(task_id)
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert f"imported {repo.folder}/src/{module} instead of the commit" in task.last_error
+    name = module.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    repo.work(check=f"PYTHONPATH=src {python} -c 'import {name}; assert {name}.TOTAL == 6'")
+    assert (repo.queue.task(task_id).state, repo.read("flags")) == ("done", "--session-id")
+
+
 @on_sqlite
 @pytest.mark.release(part="agents")
-@pytest.mark.parametrize("module", ["cart/__init__.py", "cart.py"])
-@pytest.mark.parametrize(
-    ("prefix", "warns"), [("", True), ("cd ~; env ", True), ("PYTHONPATH=packages/cart/code ", False)]
-)
-def test_15_22_importing_the_project_from_elsewhere_gets_a_warning(repo, monkeypatch, prefix, warns, module):
-    (repo.folder / "packages/cart/code" / module).parent.mkdir(parents=True)
-    (repo.folder / "packages/cart/code" / module).touch()
-    repo.commit(repo.folder)
-    monkeypatch.setenv("PYTHONPATH", str(repo.folder / "packages/cart/code"))
-    task = repo.task("", check=f"{prefix}{sys.executable} -c 'import cart'")
+def test_15_22_imports_are_seen_in_a_project_that_mentions_pythonpath(repo, monkeypatch):
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    python, _ = install_cart(repo)
+    task = repo.task("echo 'ENV PYTHONPATH=/app' > Dockerfile", check=f"{python} -c 'import cart'")
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert "instead of the commit" in task.last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize("script", ['echo "$PWD/src" > {link}', "rm src/cart.py"])
+def test_15_22_an_import_that_the_agent_has_misdirected_fails_the_attempt(repo, script):
+    python, link = install_cart(repo)
+    task = repo.task(script.format(link=link), check=f"{python} -c 'import cart'")
+    assert (task.state, task.attempts) == ("pending", 1)
+    assert "the check has tested other code" in task.last_error
+    repo.work("", check="true")
+    assert "src/cart.py instead of the commit" in repo.read("prompt")
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_an_import_from_the_worktree_of_another_task_costs_no_attempt(repo):
+    python, link = install_cart(repo)
+    kept = repo.task(f'touch my.env; echo "$PWD/src" > {link}').result["kept_worktree"]
+    task = repo.task("", check=f"{python} -c 'import cart'")
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert f"imported {kept}/src/cart.py" in task.last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_a_module_with_only_the_same_name_gets_a_warning(repo):
+    python, link = install_cart(repo)
+    link.rename(link.with_suffix(".py")).write_text("")
+    task = repo.task("", check=f"{python} -c 'import cart'")
     assert task.state == "done"
-    assert (f"imported cart from {repo.folder}" in repo.queue.logs(task.task_id).output) == warns
+    assert f"Warning: The check has imported cart from {link.parent}" in repo.queue.logs(task.task_id).output
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_a_script_and_an_environment_in_the_users_checkout_may_do_the_check(repo):
+    (repo.folder / "judge.py").write_text("import sys\nsys.path += ['.', sys.argv[1]]\nimport cart, tool\nsys.exit()")
+    (repo.folder / ".venv").mkdir()
+    (repo.folder / ".venv/tool.py").touch()
+    repo.commit(repo.folder)
+    task = repo.task("touch cart.py sitecustomize.py", check=f"{sys.executable} {repo.folder}/judge.py ~/shop/.venv")
+    assert task.state == "done", task.last_error
+
+
+@pytest.mark.parametrize(
+    ("check", "passes"),
+    [
+        ("false | tail", False),
+        in_release("true | tail", True),
+        in_release("false 2>&1 | tee log\ntrue", False),
+        in_release("(true && false) | cat | cat && true", False),
+        in_release("set +o pipefail; ! false | true", False),
+    ],
+)
+def test_15_18_a_pipeline_fails_if_any_of_its_programs_does(repo, check, passes):
+    task = repo.task("", check=check)
+    assert (task.state, task.attempts) == ("done" if passes else "pending", 1)
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    "check",
+    [
+        "! ls | grep FAILED",
+        "true && ! ls 2>&1 |\n grep FAILED",
+        "true\n! ls \\\n | grep FAILED",
+        "! (ls | grep FAILED)",
+        "! { true; ls | grep FAILED; }",
+        "for name in a; do ! ls | grep FAILED; done",
+        "if ls | grep FAILED; then exit 1; fi",
+        "ls | grep FAILED && exit 1 || true",
+        "ls | grep FAILED && { echo no; false; } || true",
+    ],
+)
+def test_15_18_a_pipeline_whose_failure_would_pass_the_check_is_refused(repo, check):
+    with pytest.raises(Misconfigured, match="negates or tests a pipeline") as refusal:
+        AgentHandler(repo.queue, "claude", check=check)
+    advice = str(refusal.value).split("'")[1]
+    AgentHandler(repo.queue, "claude", check=advice.replace("pytest", "ls"))
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_18_other_negations_and_pipes_are_accepted(repo):
+    check = """! grep -E 'TODO|FIXME' README && ls | tail
+        ! grep "a|b" README || ls | tail  # ! a | b
+        find . ! -name README | tail
+        [ ! -e missing ] && ls | tail
+        ! grep TODO $(ls README | tail)
+        if [ -z "$(ls | grep -E "README|b")" ]; then exit 1; fi
+        if true; then ls | tail; fi
+        case a in a|b) true;; esac
+    """
+    task = repo.task("", check=check)
+    assert task.state == "done", task.last_error
+
+
+@on_sqlite
+def test_15_18_a_pipeline_is_refused_if_no_shell_has_pipefail(repo, monkeypatch):
+    monkeypatch.setattr(pipelines, "SHELLS", [("no-such-shell",), ("/bin/sh", "-o", "no-such-option")])
+    monkeypatch.setattr(pipelines, "shell", pipelines.shell.__wrapped__)
+    AgentHandler(repo.queue, "claude", check="grep 'a|b' README || true")
+    with pytest.raises(Misconfigured, match="Install bash"):
+        AgentHandler(repo.queue, "claude", check="ls | tail")
 
 
 @on_sqlite
@@ -532,6 +669,8 @@ def test_15_16_a_follow_up_waits_for_the_check_of_a_cancelled_one(repo):
     worker.start()
     wait_for((repo.home / "checks").exists)
     repo.queue.cancel(cancelled)
+    with repo.queue.engine.begin() as connection:  # The cancelled task keeps its key until its lease expires.
+        connection.exec_driver_sql("UPDATE journal SET ended_at = 1 WHERE subject = 'stopping'")
     repo.work("touch ~/began; sleep 1; touch corrected")  # Time for the other worker to delete the worktree.
     worker.join()
     assert repo.queue.task(corrected).result["changed_files"] == ["corrected"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import Final
@@ -17,59 +18,89 @@ from typing import Final
 from recovery.agents.coding.checkouts import Checkout
 from recovery.agents.coding.git import git_records, git_succeeds
 from recovery.agents.programs.runs import read_stream
+from recovery.model.encoding.display import one_line
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
 COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
 """Module names that are too common to identify an installed module as a copy of the project."""
-WARNING: Final = (
-    "The check has imported {name} from {file}, and not from the commit. Set PYTHONPATH in the command, as in "
-    "'PYTHONPATH=src pytest', or install the project into a new environment, as in 'uv run python -m pytest'."
+REMEDY: Final = (
+    "Set PYTHONPATH in the command, as in 'PYTHONPATH=src pytest', or install the project into a new environment, as "
+    "in 'uv run python -m pytest'."
 )
 
 
 class ImportWatch:
-    """Records which Python modules the `--check` command imports, to warn if it tested the wrong copy of a project."""
+    """Records which Python modules the `--check` command imports, to tell if it tested the wrong copy of a project."""
 
     def __init__(self, checkout: Checkout, repository: Path) -> None:
         self._checkout = checkout
-        self._other_copies = (checkout.worktree, repository.resolve())
+        self._repository = repository.resolve()
         self._observer = checkout.home / "imports" / "sitecustomize.py"
-        self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
+        self._bytecode = checkout.home / "bytecode"
+        self._files = _python_files(checkout.folder)
+        self._project_files = self._files | _python_files(repository)
 
     def start(self, command: str) -> dict[str, str]:
-        """Set up import recording for the `--check` command, and return the environment variables that enable it.
-
-        Recording relies on PYTHONPATH, so it is skipped for projects that use that variable themselves.
-        """
+        """Set up import recording for the `--check` command, and return the environment variables that enable it."""
         search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
-        # Setting PYTHONPATH would override a project's default, such as `PYTHONPATH ?= src`.
-        if not self._files or "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
+        if not self._project_files:
             return {}
+        # Setting PYTHONPATH would override a project's default, such as `PYTHONPATH ?= src`.
+        if "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
+            # A new bytecode cache also lists the imported files, but costs the time to compile them all.
+            return {"PYTHONPYCACHEPREFIX": str(self._bytecode), "PYTHONDONTWRITEBYTECODE": ""}
         self._observer.parent.mkdir()
         # As ordinary statements, the observer would count towards the project's test coverage.
         self._observer.write_text(f"exec({OBSERVER.read_text()!a})  # pragma: no cover\n")
         return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
+    def from_other_copies(self, changed_files: Sequence[str]) -> dict[str, bool]:
+        """Return `{path: whether the task is at fault}` for the project's files that came from another working copy.
+
+        The task is at fault if the file is in its own worktree, or if it has deleted the file from the commit.
+        """
+        deleted = set(map(PurePath, changed_files)) - self._files
+        compiled = (file.relative_to(self._bytecode) for file in self._bytecode.rglob("*.pyc"))
+        files = [Path("/", file.parent, f"{file.name.partition('.')[0]}.py") for file in compiled]
+        home = self._checkout.home
+        misplaced = {}
+        for file in map(Path.resolve, [*files, *self._observed()]):
+            tops = {self._repository, self._checkout.worktree}
+            # Other tasks' worktrees and checkouts are as deep in the data folder as this checkout.
+            tops |= {top for top in file.parents if top.parent.parent == home.parent and top.parent != home}
+            for top in tops:
+                if file.is_relative_to(top) and (name := file.relative_to(top)) in self._project_files:
+                    misplaced[one_line(str(file))] = top == self._checkout.worktree or name in deleted
+        return misplaced
+
     def warning(self) -> str | None:
-        """Return a warning if `--check` imported the wrong copy of the project, or else None."""
+        """Return a warning if `--check` imported a module that only has the name of one of the project's, or None."""
         names = _module_names(self._files)
-        for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
-            with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
-                name, file = json.loads(line)
-                path = Path(file).resolve()
-                if self._is_in_other_copy(path) or (name in names and not self._is_from_commit(path)):
-                    return WARNING.format(name=name, file=file.removeprefix(f"{self._checkout.folder}/"))
+        for file, name in self._observed().items():
+            with suppress(OSError):  # A temporary environment may be gone.
+                if name in names and not self._is_from_commit(file.resolve()):
+                    path = str(file).removeprefix(f"{self._checkout.folder}/")
+                    return f"The check has imported {name} from {path}, and not from the commit. {REMEDY}"
         return None
 
-    def _is_in_other_copy(self, file: Path) -> bool:
-        """Return whether a project file is in the agent's or the user's working copy, instead of the one under test."""
-        return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
+    def _observed(self) -> dict[Path, str]:
+        """Return `{file: module name}` for the imports that the observer has recorded."""
+        names = {}
+        for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
+            with suppress(ValueError):  # A line may be cut short.
+                name, file = json.loads(line)
+                names[Path(file)] = name
+        return names
 
     def _is_from_commit(self, file: Path) -> bool:
         """Return whether an imported file is part of the commit under test, or was installed during the test."""
         if "site-packages" not in file.parts:
             return file.is_relative_to(self._checkout.folder)
         return file.stat().st_ctime > self._observer.stat().st_ctime
+
+
+def _python_files(top: Path) -> set[PurePath]:
+    return {PurePath(name) for name in git_records(top, "ls-files", "-z", "*.py")}
 
 
 def _module_names(files: set[PurePath]) -> set[str]:

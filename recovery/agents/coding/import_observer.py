@@ -15,7 +15,7 @@ FOLDER = os.path.dirname(__file__)  # noqa: PTH120 - importing pathlib would slo
 
 
 def report() -> None:
-    """At exit, append the name and path of each imported top-level module to the file `imports`.
+    """At exit, append the name and path of each imported module to the file `imports`.
 
     The worker reads that file to detect whether `--check` tested the wrong copy of the project.
     """
@@ -26,10 +26,13 @@ def report() -> None:
         for name, module in list(sys.modules.items()):
             # Skip other module types, which may load lazily.
             path = vars(module).get("__file__") if type(module) is types.ModuleType else None
-            if path:
-                files.setdefault(name.partition(".")[0], os.path.abspath(str(path)))  # noqa: PTH100
+            # A script is no import: the user may run one from their own checkout, so that the agent cannot change it.
+            if path and (module.__spec__ or name not in ("__main__", "__mp_main__")):
+                files[name] = os.path.abspath(str(path))  # noqa: PTH100
+        # A package stands for its modules, unless it is a namespace package, which has no file.
+        outermost = [item for item in files.items() if item[0].rpartition(".")[0] not in files]
         with open(FOLDER + "/imports", "a", encoding="utf-8") as file:  # noqa: PTH123
-            file.write("".join(json.dumps(item) + "\n" for item in files.items()))
+            file.write("".join(json.dumps(item) + "\n" for item in outermost))
 
 
 if __name__ == "sitecustomize":
