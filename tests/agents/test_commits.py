@@ -633,6 +633,36 @@ def test_15_21_a_locked_worktree_is_kept_for_longer(repo):
     assert (kept / "my.env").exists()
 
 
+@pytest.mark.parametrize(
+    ("script", "is_kept"),
+    [
+        (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New", True),
+        in_release(
+            f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; git submodule deinit -fq .", True
+        ),
+        in_release("git init -q tool; git -C tool commit -q --allow-empty -m New", True),
+        in_release("git clone -q ~/library lib/a/tool; git -C lib/a/tool commit -q --allow-empty -m New", True),
+        in_release(f"{WITH_SUBMODULE}; git clone -q ~/library node_modules/tool; git init -q tool", False),
+    ],
+)
+def test_15_21_a_kept_worktree_does_not_expire_while_it_has_unpushed_commits(repo, script, is_kept):
+    kept = Path(repo.task(f"touch my.env; {script}").result["kept_worktree"])
+    os.utime(kept.with_suffix(".kept"), (1, 1))
+    assert repo.task("").state == "done"
+    assert kept.exists() == is_kept
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize("remedy", ["git -C library push -q origin HEAD:refs/heads/new", "git worktree remove -f ."])
+def test_15_21_such_a_worktree_expires_once_it_is_pushed_or_removed(repo, remedy):
+    kept = Path(repo.task(f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New").result["kept_worktree"])
+    git(kept, *remedy.split()[1:])
+    os.utime(kept.with_suffix(".kept"), (1, 1))
+    repo.task("")
+    assert not list(kept.parent.iterdir())
+
+
 @on_sqlite
 @pytest.mark.release(part="agents")
 def test_15_18_dependencies_beside_a_tracked_package_are_copied_and_relocated(repo, monkeypatch):

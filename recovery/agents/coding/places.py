@@ -19,7 +19,12 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks, is_sparse, submodules
-from recovery.agents.coding.uncommitted import repositories_without_commit, unpushed_submodules, unsaved_work
+from recovery.agents.coding.uncommitted import (
+    holds_unpushed_commits,
+    repositories_without_commit,
+    unpushed_submodules,
+    unsaved_work,
+)
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed, log
@@ -365,6 +370,9 @@ class Worktree:
         for marker in (data_folder() / WORKTREES / folder_key(self.repository)).glob("*.kept"):
             if time.time() - marker.stat().st_mtime > KEPT_SECONDS:
                 folder = marker.with_suffix("")
+                if holds_unpushed_commits(folder):
+                    marker.touch()  # The search is slow, so it is repeated only after another seven days.
+                    continue
                 with suppress(Failed):  # Somebody may have locked the worktree, or committed there by hand.
                     if (folder / git(folder, "rev-parse", "--git-path", "locked")).exists():
                         continue

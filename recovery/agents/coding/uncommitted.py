@@ -124,21 +124,35 @@ def repositories_without_commit(top: Path) -> list[str]:
     return [name for name in nested if not git_succeeds(top / name, "rev-parse", "--verify", "HEAD")]
 
 
-def _changed_clones(folder: Path) -> Iterator[Path]:
-    """Yield the git clones inside a folder that have unpushed commits or uncommitted changes."""
+def _clones(folder: Path) -> Iterator[Path]:
+    """Yield the git clones, submodules and worktrees in a folder, including the folder itself if it is one."""
     for parent, folders, files in () if folder.is_symlink() else os.walk(folder):
         # A worktree has a `.git` file. Some tools put an empty one into their caches.
         if ".git" in folders or (".git" in files and git_succeeds(Path(parent), "rev-parse", "HEAD")):
             folders[:] = set(folders) - {".git"}
-            clone = Path(parent)
-            try:
-                changed = (_lineage(clone / record[3:], clone) for record in _status(clone))
-                has_files = any(not any(_is_disposable(path, clone) for path in lineage) for lineage in changed)
-                is_changed = has_files or _has_unpushed_commits(clone)
-            except Failed:  # Git cannot read the clone, so assume that it contains work.
-                is_changed = True
-            if is_changed:
-                yield clone
+            yield Path(parent)
+
+
+def _changed_clones(folder: Path) -> Iterator[Path]:
+    """Yield the git clones inside a folder that have unpushed commits or uncommitted changes."""
+    for clone in _clones(folder):
+        try:
+            changed = (_lineage(clone / record[3:], clone) for record in _status(clone))
+            has_files = any(not any(_is_disposable(path, clone) for path in lineage) for lineage in changed)
+            is_changed = has_files or _has_unpushed_commits(clone)
+        except Failed:  # Git cannot read the clone, so assume that it contains work.
+            is_changed = True
+        if is_changed:
+            yield clone
+
+
+def holds_unpushed_commits(worktree: Path) -> bool:
+    """Return whether a submodule or a nested clone in a worktree has unpushed commits, or git cannot tell."""
+    nested = (clone for clone in _clones(worktree) if clone != worktree)
+    try:
+        return any(unpushed_submodules(worktree)) or any(map(_has_unpushed_commits, nested))
+    except Failed:
+        return worktree.exists()
 
 
 def unpushed_submodules(worktree: Path) -> Iterator[Path]:
@@ -154,7 +168,7 @@ def _has_unpushed_commits(repository: Path, *options: str) -> bool:
     shallow = repository / git(repository, *options, "rev-parse", "--git-path", "shallow")
     # A commit that was fetched by its id is on no remote branch, but is not unpushed work.
     fetched = shallow.read_text().split() if shallow.exists() else []
-    local = ("HEAD", "--branches", "--reflog")
+    local = ("--ignore-missing", "HEAD", "--branches", "--reflog")
     return bool(git(repository, *options, "rev-list", "--max-count=1", *local, "--not", "--remotes", *fetched, "--"))
 
 
