@@ -989,16 +989,6 @@ def test_a_merge_that_changes_no_file_is_committed(repo):
 
 
 @pytest.mark.release(part="agents")
-def test_a_prompt_attaches_no_file_from_outside_the_project(repo):
-    outside = ["@~/a", "@/etc/b", "@src/../../c", '@"/d e"']
-    inside = 'me@/host @src/app.py @property "@/lib"'
-    repo.queue.send("default", {"prompt": " ".join([*outside, inside])})
-    repo.work("true", instructions="Follow @~/rules.md")
-    for text in (*(f"\\{mention}" for mention in outside), inside, "Follow @~/rules.md"):
-        assert text in repo.read("prompt")
-
-
-@pytest.mark.release(part="agents")
 def test_a_missing_settings_file_costs_no_attempt(repo):
     task = repo.task("echo 'Error: Settings file not found: missing.json'; exit 1")
     assert (task.state, task.attempts) == ("pending", 0)

@@ -74,7 +74,8 @@ def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     assert "has a budget, but this run cannot be counted" in ran.err
     cost = story(command, "a").cost
     assert (cost.usd, cost.unknown_runs) == (None, 1)
-    assert str(cost).startswith("unknown for the request, of a budget of $1.00; 1 run has reported no cost, so the")
+    assert str(cost).startswith("unknown for the request, of a budget of $1.00; 1 run has reported no cost")
+    assert "which is not counted against the budget" in " ".join(command.run("show", "a").out.split())
     assert "$0.00" not in command.run("show", "a", "--chain").out
 
 

@@ -72,6 +72,34 @@ def test_16_3_a_budget_binds_grok(queue, printing, last):
 
 
 @pytest.mark.parametrize(
+    ("agent", "arguments"),
+    [("codex", []), pytest.param("codex-server", [], marks=pytest.mark.slow), ("acp", ["codex-acp"])],
+)
+def test_16_9_a_budget_cannot_begin_with_an_agent_that_reports_no_cost(queue, printing, tmp_path, agent, arguments):
+    printing("codex")
+    (tmp_path / "codex-acp").symlink_to("codex")
+    handler = AgentHandler(queue, agent, arguments)
+    task = work(queue, handler, budget_usd=5)
+    retry_id = queue.retry(task.task_id, budget_usd=6).task_id
+    Worker(queue, handler).run(once=True)
+    assert (task.state, task.unknown_cost_runs, queue.task(retry_id).state) == ("failed", 0, "failed")
+    assert "reports no cost, so a budget of $5.00 cannot stop it" in task.reason
+    assert not (tmp_path / "starts").exists()
+
+
+def test_16_9_a_later_task_runs_on_such_an_agent_and_is_shown_as_not_counted(queue, printing):
+    answer = {"type": "item.completed", "item": {"type": "agent_message", "text": "Fine."}}
+    first = queue.send("code", {"prompt": "Fix it."}, budget_usd=5).task_id
+    task = work(
+        queue, printing("codex", answer, {"type": "turn.completed"}), parent=queue.claim("coder", queues=["code"])
+    )
+    assert (task.state, task.budget_usd) == ("done", 5)
+    assert str(queue.explain(first).cost).endswith(
+        "1 run has reported no cost, which is not counted against the budget"
+    )
+
+
+@pytest.mark.parametrize(
     ("events", "state", "unknown_runs"),
     [
         ([HELLO, OUTAGE], "pending", 0),

@@ -159,7 +159,8 @@ class Turn:
             self._client.session = session
             self._stage = "prompt"
             text = schema.TextContentBlock(type="text", text=prompt)
-            response = await self._agent.prompt(session_id=session, prompt=[text])
+            # `verbatim` goes into `_meta`. Without it, Grok cuts a long prompt. Other agents ignore it.
+            response = await self._agent.prompt(session_id=session, prompt=[text], verbatim=True)
         except acp.RequestError as error:
             needs_sign_in = error.code == acp.RequestError.auth_required().code
             details = "" if error.data is None else f": {json.dumps(error.data, ensure_ascii=False)}"

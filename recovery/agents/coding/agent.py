@@ -19,9 +19,10 @@ from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
 from recovery.agents.coding.checks import Check, check_ready_to_commit, end_checks, explain_timeout, failure_of
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, ConversationHistory, prompt_of
-from recovery.agents.coding.costs import Spending
+from recovery.agents.coding.costs import Spending, refuse_uncounted_budget
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
 from recovery.agents.coding.git import OTHER_REPOSITORY, as_commit
+from recovery.agents.coding.mentions import escape_mentions
 from recovery.agents.coding.places import (
     NAME,
     Worktree,
@@ -155,6 +156,9 @@ class AgentHandler:
     @release_on_worker_fault(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Run the agent on the task, and return its answer as the task's result."""
+        if not self._profile.reports_cost:
+            with release_on_worker_fault(began=False):
+                refuse_uncounted_budget(self._queue, claim, self._name)
         if self._repository is None:
             return self._result_in_folder(payload, claim)
         checkpoint = checkpoint_of(claim)
@@ -359,7 +363,8 @@ class AgentHandler:
         with release_on_worker_fault(began=False):
             arguments = spending.limited(self._arguments)
             prompt = conversation.prompt(payload, self._instructions, resumes=resumes)
-            prompt = self._profile.escaped(prompt, self._instructions.strip())
+            if self._profile.attaches_files:
+                prompt = escape_mentions(prompt, self._instructions.strip(), place)
             lock = lock_of(place)
         options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {HIDDEN: "1"}}
         options["environment"][NO_BACKGROUND_TASKS] = os.environ.get(NO_BACKGROUND_TASKS, "1")
@@ -508,7 +513,8 @@ def choose_agent(
     options = _allow_options(allow, acp.KINDS) + ([] if mode is None else [f"--mode={mode}"])
     if find_spec("acp") is None:
         raise Misconfigured("--agent acp needs two libraries: pip install agent-client-protocol mcp")
-    return arguments[0], acp.PROFILE, [*options, "--", *arguments]
+    profile = replace(acp.PROFILE, reports_cost=Path(arguments[0]).name != "codex-acp")
+    return arguments[0], profile, [*options, "--", *arguments]
 
 
 def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str]:

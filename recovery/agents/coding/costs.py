@@ -12,7 +12,7 @@ from typing import Any, Final
 from recovery import handlers
 from recovery.agents.coding.conversation import Conversation
 from recovery.agents.coding.profiles import Profile
-from recovery.agents.programs.runs import read_stream
+from recovery.agents.programs.runs import checkpoint_of, read_stream
 from recovery.agents.programs.step_commands import write_json
 from recovery.agents.reports import Report
 from recovery.handlers import Failed
@@ -107,6 +107,21 @@ class Spending:
         if (attempt := handlers.current.get()) is not None:
             attempt.reports.set_cost(run.name, amount, is_new=is_new)
         return amount
+
+
+def refuse_uncounted_budget(queue: Queue, claim: Claim, agent: str) -> None:
+    """Raise Failed if a request with a budget would begin with this agent, which reports no cost."""
+    if claim.budget_usd is None or "run" in checkpoint_of(claim):
+        return
+    task = queue.task(claim.task_id)
+    while task is not None and task.retry_of is not None:
+        task = queue.task(task.retry_of)
+    if task is not None and task.parent is None:
+        raise Failed(
+            f"{agent} reports no cost, so a budget of {dollars(claim.budget_usd)} cannot stop it. Send a new task "
+            "without a budget, or to another agent. To limit this one, start its worker with --timeout.",
+            retryable=False,
+        )
 
 
 def _run_cost(report: Report, total: float | None, before: float) -> float | None:

@@ -7,7 +7,6 @@ exit with 0.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -77,19 +76,15 @@ class Profile:
     """Whether a resumed session is guaranteed to use the current arguments instead of its original ones."""
     attaches_files: bool = False
     """Whether the agent reads a file that its prompt mentions as `@PATH`, without checking its permissions."""
-
-    def escaped(self, prompt: str, instructions: str) -> str:
-        """Escape a prompt's mentions of files outside the project, except in the worker's own instructions."""
-        if not self.attaches_files:
-            return prompt
-        parts = prompt.split(instructions, 1) if instructions else [prompt]
-        return instructions.join(OUTSIDE_MENTION.sub(r"\\@", part) for part in parts)
+    reports_cost: bool = True
+    """False if the agent never reports dollars, so that a budget cannot stop it."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line that starts or resumes a session."""
         words: list[str] = []
         for word in self.resume if resumes else self.start:
-            words += arguments if word == "{arguments}" else [word.replace("{session}", session or "")]
+            if word != VERBATIM or word not in arguments:
+                words += arguments if word == "{arguments}" else [word.replace("{session}", session or "")]
         return words
 
 
@@ -115,8 +110,8 @@ def tools_of_codex(server: Server) -> Sequence[str]:
 CLAUDE_EVENTS: Final = ("--output-format", "stream-json", "--verbose")
 # Work in a worktree of Claude's own would be neither committed nor checked.
 NO_WORKTREE_TOOL: Final = "--disallowedTools=EnterWorktree"
-OUTSIDE_MENTION: Final = re.compile(r'(?<![!-~])@(?=(?:"\s*)?[~/]|(?:"[^"]*|\S{0,4096})\.\./)')
-"""An `@` that begins a word, followed by a path that may lead outside the working directory."""
+VERBATIM: Final = "--verbatim"
+"""Without this option, Grok cuts the middle out of a long prompt. It may be given only once."""
 PROFILES: Final[Mapping[str, Profile]] = {
     "claude": Profile(
         start=("claude", "-p", *CLAUDE_EVENTS, "--session-id", "{session}", NO_WORKTREE_TOOL, "{arguments}"),
@@ -151,13 +146,14 @@ PROFILES: Final[Mapping[str, Profile]] = {
                    "The requested model", "model is not supported", "Model not found", "model_not_found"),
         no_key=("Missing environment variable",),
         tools=tools_of_codex,
+        reports_cost=False,
         tested=("codex 0.167.0", "codex 0.177.3"),
     ),
     "grok": Profile(
         start=("grok", "--output-format", "streaming-json", "--session-id", "{session}", "{arguments}",
-               "--prompt-file", "/dev/stdin"),
+               VERBATIM, "--prompt-file", "/dev/stdin"),
         resume=("grok", "--output-format", "streaming-json", "--resume", "{session}", "{arguments}",
-                "--prompt-file", "/dev/stdin"),
+                VERBATIM, "--prompt-file", "/dev/stdin"),
         chooses_session=False,
         read=read_grok,
         no_session=("session restore", "not found locally"),
@@ -165,6 +161,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         limit_reached=("usage limit", "rate limit", "Too Many Requests", "(429)", "out of credits", "spending limit"),
         unreachable=("error sending request",),
         tools=lambda _: ("--allow", "MCPTool(recovery__*)"),
+        attaches_files=True,
         setup="grok mcp add recovery -- recovery mcp",
         stops={**STOPS, "cancelled": "has wanted a tool that it may not use. Allow it after `--`"},
         tested=("grok 0.2.111", "grok 1.0.41"),

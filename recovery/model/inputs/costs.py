@@ -63,7 +63,7 @@ class RequestCost:
         if self.unknown_runs:
             runs = "1 run has" if self.unknown_runs == 1 else f"{self.unknown_runs} runs have"
             text += f"; {runs} reported no cost"
-            text += "" if self.budget_usd is None else ", so the budget cannot count that"
+            text += "" if self.budget_usd is None else ", which is not counted against the budget"
         return text
 
 
