@@ -3,6 +3,8 @@
 Each program is downloaded twice into `.hosts`: a pinned release from PyPI, and the newest one from npm. It gets an
 empty home. Each runs by its own profile and by ACP, for which two need an adapter from npm. The exit code is 1 if a
 rule was broken, or a program could not be installed.
+
+It needs npm, and Node 22 or later. The programs' own downloads of plugins, models and settings are turned off.
 """
 
 from __future__ import annotations
@@ -22,11 +24,21 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tools.hosts import checks, codex_server, costs, model, waiting
+from tools.hosts import checks, codex_server, costs, model, prompts, waiting
 from tools.hosts.trial import HOSTS, ROOT, Host, Trial
 
 PLACE = ROOT / ".hosts"
 RELEASES = ("pinned", "newest")
+NODE_MIN = 22
+"""What the newest claude-agent-acp asks for. npm only warns of an older Node."""
+
+
+def node_version() -> int:
+    """Return the major version of the Node in PATH, or 0 if there is none."""
+    if shutil.which("node") is None:
+        return 0
+    printed = subprocess.run(["node", "--version"], capture_output=True, text=True, check=True).stdout
+    return int(printed.removeprefix("v").partition(".")[0])
 
 
 @cache
@@ -83,7 +95,7 @@ def checked(check: Callable[..., str], *arguments: Any, **options: Any) -> str:
 def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if not installed:
-        return name, release, "NO: it could not be installed", *[""] * 9
+        return name, release, "NO: it could not be installed", *[""] * 10
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     trial = Trial(name, installed, model.start(), folder)
     answers = checked(trial.answers)  # This also measures a turn, so that the kills are spread over one.
@@ -92,6 +104,7 @@ def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[
     row = (name, versions, answers, checked(trial.hands_on), checked(trial.spares_the_task), *killed)
     row += (checked(waiting.waits, trial), checked(costs.counts, trial))
     row += (checked(checks.mends, trial, max(1, rounds // 4)), checked(checks.obeys_new_settings, trial))
+    row += (checked(prompts.arrive, trial),)
     row += (checked(codex_server.obeys, trial) if trial.host.agent else "",)
     trial.queue.close()
     if not any(cell.startswith("NO: ") for cell in row):  # Otherwise the runs show why.
@@ -106,10 +119,13 @@ def main() -> int:
     parser.add_argument("--release", choices=RELEASES, help="try only these releases (default: both)")
     parser.add_argument("names", nargs="*", default=list(HOSTS), help=", ".join(HOSTS))
     options = parser.parse_args()
+    if (node := node_version()) < NODE_MIN:
+        parser.error(f"Put Node {NODE_MIN} or later into PATH, with npm. It has {f'Node {node}' if node else 'none'}.")
     releases = [options.release] if options.release else RELEASES
     trials = [(name, release, install(HOSTS[name], release)) for name in options.names for release in releases]
     header = ("", "release", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
-    header += ("calls, asks, continues", "cost", "mends after a check", "new settings", "approvals, cancel, reset time")
+    header += ("calls, asks, continues", "cost", "mends after a check", "new settings")
+    header += ("whole prompt, no outside file", "approvals, cancel, reset time")
     is_broken = False
     with ThreadPoolExecutor(3) as pool:  # They mostly wait.
         rows = pool.map(lambda trial: tried(*trial, options.rounds), trials)

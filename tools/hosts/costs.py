@@ -19,6 +19,11 @@ def counts(trial):
     budget_usd = 10.5 * model.PRICE_USD
     task_id = trial.send(host.run("true"), {"say": "first"}, budget_usd=budget_usd)
     trial.recovery(*trial.worker("--once"))
+    if trial.name == "codex":
+        if "reports no cost" not in (trial.task(task_id)["reason"] or "") or model.charged_usd(trial.url) != before:
+            return "NO: it has begun a request with a budget"
+        task_id = trial.send(host.run("true"), {"say": "first"})
+        trial.recovery(*trial.worker("--once"))
     stopped = continue_with(task_id, host.run("test -e stopped || { touch stopped; sleep 30; }"), {"say": "second"})
     command, work = trial.command(*trial.worker("--grace", "0")), trial.folder / "work"
     quiet = subprocess.DEVNULL

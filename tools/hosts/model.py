@@ -18,7 +18,7 @@ import json
 import re
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
@@ -37,6 +37,8 @@ ASIDES = (
 """How codex-acp and Grok ask for a title or a summary."""
 ANSWERED: list[str] = []
 """The URL of the model, once for each of its answers."""
+RECORDINGS: dict[str, list[str]] = {}
+"""The requests that a model has had while `recording`, by its URL."""
 
 
 def texts(content: Any) -> str:
@@ -142,7 +144,9 @@ class Handler(BaseHTTPRequestHandler):
             self._answer("application/json", json.dumps(error), step["status"], **step.get("headers", {}))
             return
         if not is_aside(body):
-            ANSWERED.append(f"http://127.0.0.1:{self.server.server_port}")
+            url = f"http://127.0.0.1:{self.server.server_port}"
+            ANSWERED.append(url)
+            RECORDINGS.get(url, []).append(json.dumps(body))
         speak = messages if "/messages" in self.path else responses
         events = [{**event, "sequence_number": number} for number, event in enumerate(speak(next_step(body)))]
         if body.get("stream"):
@@ -182,6 +186,15 @@ class Handler(BaseHTTPRequestHandler):
 def charged_usd(url: str) -> float:
     """Return what the model at this URL has charged so far."""
     return ANSWERED.count(url) * PRICE_USD
+
+
+@contextmanager
+def recording(url: str) -> Iterator[list[str]]:
+    """Collect the requests to the model at this URL, as JSON."""
+    try:
+        yield RECORDINGS.setdefault(url, [])
+    finally:
+        del RECORDINGS[url]
 
 
 def start() -> str:

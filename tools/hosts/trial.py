@@ -104,6 +104,8 @@ sandbox_mode = "danger-full-access"
 check_for_update_on_startup = false
 [analytics]
 enabled = false
+[features]
+plugins = false
 [feedback]
 enabled = false
 [model_providers.local]
@@ -124,6 +126,7 @@ GROK = """[cli]
 auto_update = false
 [features]
 telemetry = false
+remote_fetch = false
 [models]
 default = "scripted"
 [model.scripted]
