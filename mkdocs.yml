@@ -57,7 +57,7 @@ nav:
       - docs/reference/connections.md
       - docs/reference/monitoring.md
       - docs/reference/equivalents.md
-      - docs/reference/agent-protocols.md
+      - docs/reference/coding-agents.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/fault-tests.md
   - Internals:

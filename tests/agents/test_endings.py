@@ -194,6 +194,6 @@ def test_an_answer_of_grok_without_our_tools_gets_a_warning(queue, printing, cap
 
 
 def test_the_guide_names_the_releases_that_were_tested():
-    rows = (ROOT / "docs/reference/edge-cases.md").read_text().splitlines()
+    rows = (ROOT / "docs/reference/coding-agents.md").read_text().splitlines()
     for name, version in (release.split() for profile in (*PROFILES.values(), PROFILE) for release in profile.tested):
         assert any(row.startswith(f"| `{name}` |") and version in row for row in rows), (name, version)
