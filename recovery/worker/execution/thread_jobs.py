@@ -1,4 +1,8 @@
-"""Tracks the jobs that a coroutine gives to a thread pool, because they run on when the coroutine is cancelled."""
+"""Follows the jobs that a handler gives to a thread pool.
+
+A coroutine's jobs are tracked, because they run on when it is cancelled. Those of a function with a session are marked,
+so that their sends are refused (clause 4.33).
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from recovery import handlers
+from recovery.app.session_sends import TaskSession, submitter, task_session
 
 _jobs: Final[WeakKeyDictionary[object, set[Future[Any]]]] = WeakKeyDictionary()
 """The jobs of each attempt that have not ended."""
@@ -18,12 +23,16 @@ _jobs: Final[WeakKeyDictionary[object, set[Future[Any]]]] = WeakKeyDictionary()
 
 @cache
 def track_thread_jobs() -> None:
-    """Wrap `ThreadPoolExecutor.submit`, which `asyncio.to_thread` calls on any event loop."""
+    """Wrap `ThreadPoolExecutor.submit`, which `asyncio.to_thread` calls too. Outside a handler, it works as before."""
     submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
 
     @wraps(submit)
     def submit_tracked(pool: ThreadPoolExecutor, job: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        future = submit(pool, job, *args, **kwargs)
+        session = task_session.get() or submitter.get()
+        if session is not None and session.may_join():
+            future = submit(pool, _run_marked, session, job, *args, **kwargs)
+        else:
+            future = submit(pool, job, *args, **kwargs)
         if (attempt := handlers.current.get()) is not None and _is_on_event_loop():
             jobs = _jobs.setdefault(attempt, set())
             jobs.add(future)
@@ -31,6 +40,14 @@ def track_thread_jobs() -> None:
         return future
 
     ThreadPoolExecutor.submit = submit_tracked  # type: ignore[assignment, method-assign]
+
+
+def _run_marked(session: TaskSession, job: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    token = submitter.set(session)
+    try:
+        return job(*args, **kwargs)
+    finally:
+        submitter.reset(token)
 
 
 def _is_on_event_loop() -> bool:
