@@ -176,6 +176,19 @@ def test_listener_for_a_pool_in_use():
     engine.dispose()
 
 
+def test_listener_for_one_session():
+    """It runs after the others, only for its own session, and only until it is removed."""
+    session = Session()
+    calls = []
+    sa.event.listen(session, "before_commit", lambda _: calls.append("application"))
+    remove = internals.listen_to_session(session, "before_commit", calls.append)
+    Session().commit()
+    session.commit()
+    remove()
+    session.commit()
+    assert calls == ["application", session, "application"]
+
+
 def test_state_of_objects():
     class Base(DeclarativeBase):
         pass

@@ -117,6 +117,14 @@ def listen_to_pool_in_use(pool: sa.Pool, event: str, listener: Callable[..., Non
     collection.listeners = deque([*collection.listeners, listener])
 
 
+def listen_to_session(session: Any, event: str, listener: Callable[..., None]) -> Callable[[], None]:
+    """Add a listener to one session, after all others. Return a function that removes it."""
+    # `event.listen` also enters each listener in a global registry, which takes longer than a short statement.
+    listeners = getattr(session.dispatch, event).for_modify(session.dispatch).listeners
+    listeners.append(listener)
+    return partial(listeners.remove, listener)
+
+
 def listen_to_new_sessions(registry: Any, listener: Callable[[Any, Any], None]) -> None:
     """Call `listener(registry, session)` whenever the registry of a `scoped_session` creates a session.
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine, PoolProxiedConnection
     from sqlalchemy.orm import Session, SessionTransaction
 
+    from recovery.app.session_sends import TaskSession
     from recovery.worker.sessions.guard import SessionGuard
     from recovery.worker.sessions.overwrites import Overwrites
     from recovery.worker.sessions.step_writes import StepWrites
@@ -162,6 +163,8 @@ class SessionUse:
     """
 
     guard: SessionGuard | None = None
+    _sends: TaskSession | None = None
+    """Keeps the sends alive for `guard` and `overwrites`, which refer to them only weakly."""
     pinged_engine: Engine | None = None
     """The engine of the function's session, if its connections may need a ping before use."""
     may_skip_ping = False
@@ -177,7 +180,7 @@ class SessionUse:
     has_own_finish = False
     """Whether the handler called `finish` for this claim itself. That call may not have been committed."""
     begun: WeakSet[Session] | None = None
-    """The sessions in which the handler has begun a transaction."""
+    """The sessions in which the handler has begun a transaction, apart from the one that the worker commits."""
     uncommitted: dict[ref[SessionTransaction], str] | None = None
     """Describes the handler's work in each transaction or savepoint that it has neither committed nor rolled back."""
     places: tuple[int, ...] = ()
@@ -192,8 +195,9 @@ class SessionUse:
         self.pinged_engine = engine
         self.may_skip_ping = may_skip
 
-    def open(self, guard: SessionGuard) -> None:
+    def open(self, guard: SessionGuard, sends: TaskSession) -> None:
         """Record that the function is about to get its session."""
+        self._sends = sends
         self.guard = guard
 
     def notice_answer(self, answer: Updated) -> None:
@@ -216,6 +220,8 @@ class SessionUse:
         if guard is not None:
             self.discarded_count = guard.sends.discarded_count
             self.overwrites = None if guard.overwrites.conflict is None else guard.overwrites
+        if self.overwrites is None:
+            self._sends = None
         return guard
 
     def notice_own_finish(self) -> None:

@@ -55,7 +55,6 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     if (hook_sessions := _hook_sessions.get()) is not None:
         hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
-        attempt.session.notice_begin(session)
         if attempt.steps.replay is not None:
             attempt.steps.replay.writes.watch(session)
         elif attempt.callee.takes_steps:  # `app.around` runs before there is a replay.
@@ -64,6 +63,7 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
         if guard is not None:
             guard.notice(session)
         if guard is None or session not in guard.sessions():
+            attempt.session.notice_begin(session)
             left_open.notice_begin(attempt, transaction)
 
 

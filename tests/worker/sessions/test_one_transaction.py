@@ -1,7 +1,9 @@
 """What a function with a session does through its App is part of its transaction, or is refused (4.26 and 4.33)."""
 
 import asyncio
+import gc
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -180,6 +182,23 @@ def test_4_33_a_job_that_outlives_its_attempt_sends_like_any_thread(shop, fails)
         has_ended.set()
         pool.submit(mail.send, "bob").result()
     assert mails(shop.queue) == ["ada", "bob"]
+
+
+def test_4_26_a_committed_session_is_freed_without_the_garbage_collector(shop):
+    """Collecting the guard of each session would take a twentieth of a busy worker's time."""
+    sessions = []
+
+    @shop.task()
+    def award(session):
+        sessions.append(weakref.ref(session))
+        session.execute(sa.insert(Point).values(order_id=1))
+
+    gc.disable()
+    try:
+        assert shop.run(award.message()).state == "done"
+        assert [reference() for reference in sessions] == [None]
+    finally:
+        gc.enable()
 
 
 def test_4_26_a_listener_of_the_commit_sees_what_it_sees_in_a_request(shop):
