@@ -149,7 +149,7 @@ def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
         Worker(queue, app).run(drain=True)
         engine.dispose()
     assert min(requests) == 2 + 2  # The request has a BEGIN and a COMMIT anyway.
-    assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 7 + 1
+    assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 4 + 1
 
 
 @only_postgresql
@@ -159,7 +159,9 @@ def test_9_18_the_worker_restores_the_planner_before_it_commits(queue, engine):
     settings = []
 
     def read_settings(session):
-        settings.append(session.execute(sa.text("SELECT name, setting FROM pg_settings")).all())
+        # A connection lists the settings of PL/pgSQL only once it has run a stored function.
+        query = sa.text("SELECT name, setting FROM pg_settings WHERE NOT starts_with(name, 'plpgsql.')")
+        settings.append(session.execute(query).all())
 
     @app.task(session=True)
     def confirm(session):

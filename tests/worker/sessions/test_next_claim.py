@@ -8,9 +8,12 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
+from recovery.model.states import PAYLOAD_UNREADABLE
 from recovery.repositories.sql.tasks.claims import ClaimSql
+from recovery.storage.callers.savepoints import Savepoints
 from recovery.testing import sent
 from recovery.worker import Worker
+from tests.migrations.samples import run_script
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
 from tests.worker.sessions.shop import Point, plain
@@ -20,6 +23,13 @@ pytestmark = plain
 COUNT = 24
 WARM = 12
 """By this task, psycopg has prepared the worker's statements."""
+REFUSE_CLAIMS = """
+CREATE FUNCTION refuse_claim() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    RAISE 'refused' USING ERRCODE = current_setting('shop.refusal');
+END $$;
+CREATE TRIGGER refuse_claim BEFORE UPDATE ON tasks FOR EACH ROW
+    WHEN (NEW.state = 'running' AND current_setting('shop.refusal', true) <> '') EXECUTE FUNCTION refuse_claim();
+"""
 
 
 @pytest.fixture
@@ -84,6 +94,8 @@ def test_9_17_nothing_is_prepared_on_a_connection_with_client_cursors(shop):
 
 
 def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
+    """This is the claim in a savepoint, which a task uses if it has sent a message, for example."""
+    monkeypatch.setattr(Savepoints, "write_at_once", lambda *_: None)
     lock_more = ClaimSql._lock_more
 
     def fail_in_session(repository, *arguments):
@@ -94,6 +106,31 @@ def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
     states, claimed = work(shop, lambda _: monkeypatch.setattr(ClaimSql, "_lock_more", fail_in_session))
     assert (states, shop.points()) == (["done"] * COUNT, list(range(COUNT)))
     assert max(claimed) == WARM
+
+
+@only_postgresql
+@pytest.mark.parametrize("error", ["insufficient_privilege", "lock_not_available", "deadlock_detected"])
+def test_4_26_a_claim_that_fails_in_a_stored_function_costs_no_attempt(shop, database_url, error):
+    run_script(database_url, REFUSE_CLAIMS)
+    states, claimed = work(shop, lambda session: session.execute(sa.text(f"SET LOCAL shop.refusal = {error}")))
+    assert (states, shop.points()) == (["done"] * COUNT, list(range(COUNT)))
+    assert WARM in claimed
+    assert WARM + 1 not in claimed
+
+
+@pytest.mark.parametrize("payload", ["{", "[" * 2000 + "]" * 2000], ids=["corrupt", "too deep for Python"])
+def test_4_26_a_next_task_with_an_unreadable_payload_fails_at_once(shop, payload):
+    @shop.task(max_attempts=1)
+    def reward(session, order_id: int):
+        session.add(Point(order_id=order_id))
+
+    damaged = shop.queue.send_all(map(reward.message, range(COUNT)))[WARM].task_id
+    change = sa.text("UPDATE inbox SET payload = :payload WHERE task_id = :task_id")
+    with shop.engine.begin() as connection:
+        connection.execute(change, {"payload": payload, "task_id": damaged})
+    Worker(shop.queue, shop.app).run(drain=True)
+    assert shop.points() == [order_id for order_id in range(COUNT) if order_id != WARM]
+    assert shop.queue.task(damaged).reason == PAYLOAD_UNREADABLE
 
 
 @pytest.mark.parametrize("event", ["commit", "after_commit"])

@@ -103,8 +103,8 @@ def test_4_26_a_new_worker_tests_the_connections_of_an_earlier_one(queue, app, d
 
 
 @pytest.mark.slow
-def test_9_17_a_busy_session_adds_two_round_trips_to_its_transaction(queue, app, database_url):
-    """BEGIN, the function's statement, the settings, the finish and COMMIT."""
+def test_9_17_a_busy_session_adds_one_round_trip_to_its_transaction(queue, app, database_url):
+    """BEGIN, the function's statement, the finish and COMMIT."""
     from benchmarks.harness.databases import Tables
     from benchmarks.torture.proxy import relaying  # Windows cannot import it.
 
@@ -122,13 +122,14 @@ def test_9_17_a_busy_session_adds_two_round_trips_to_its_transaction(queue, app,
         app.session = sessionmaker(engine)
         run_claimable(queue, app)
         engine.dispose()
-    assert min(later - earlier for earlier, later in itertools.pairwise(totals)) == 5
+    assert min(later - earlier for earlier, later in itertools.pairwise(totals)) == 4
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
 @pytest.mark.parametrize("has_expired", [False, True], ids=["short path", "declined"])
+@pytest.mark.parametrize("digits", [0, 3], ids=["statement", "stored function"])
 def test_9_18_a_deferred_trigger_sees_the_settings_of_the_application(
-    queue, app, clock, database_url, plain_engine, driver, has_expired
+    queue, app, clock, database_url, plain_engine, driver, has_expired, digits
 ):
     """The short path declines a task whose lease has expired. The general code must still have the queue's settings."""
     run_script(database_url, RECORD_SETTINGS)
@@ -136,7 +137,7 @@ def test_9_18_a_deferred_trigger_sees_the_settings_of_the_application(
 
     def confirm(session):
         session.execute(sa.text("SET LOCAL enable_sort = off"))
-        session.execute(sa.text("SET LOCAL extra_float_digits = 0"))
+        session.execute(sa.text(f"SET LOCAL extra_float_digits = {digits}"))
         session.execute(sa.text("INSERT INTO orders VALUES (7)"))
         clock.advance(LEASE_SECONDS * has_expired)
 
@@ -150,4 +151,4 @@ def test_9_18_a_deferred_trigger_sees_the_settings_of_the_application(
     assert states_after(queue, app, function.message()) == ["done"]
     with plain_engine.connect() as connection:
         seen = dict(connection.exec_driver_sql("SELECT * FROM seen").all())
-    assert seen == {"outbox": "off off force_generic_plan 3", "orders": "on off auto 0"}
+    assert seen == {"outbox": "off off force_generic_plan 3", "orders": f"on off auto {digits}"}
