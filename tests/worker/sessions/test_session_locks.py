@@ -9,11 +9,13 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 from recovery import App, Busy
+from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.tasks.finishing import EndingSql
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
+from tests.plugins.queues import LEASE_SECONDS
 from tests.worker.sessions.mail import WAITING, coroutines, mail_of, run
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
@@ -177,6 +179,29 @@ def test_4_33_a_function_and_a_request_may_send_to_two_keys_in_the_same_order(sh
         (task,) = run(shop, confirm.message())
         finished.result()
     assert (task.state, len(sent(shop.queue, "mail"))) == ("done", 4)
+
+
+@plain
+def test_4_26_a_claim_that_is_resumed_during_the_commit_is_not_lost(shop, request_session, clock, monkeypatch):
+    """The session finds its task locked, and reads it. A renewal then gives the claim a higher fence than that."""
+    read_rows = LookupSql.stored_batch
+
+    @shop.task(claim=True)
+    def reward(session, claim):
+        def read_before_renewal(lookups, *arguments, **options):
+            monkeypatch.setattr(LookupSql, "stored_batch", read_rows)
+            rows = read_rows(lookups, *arguments, **options)
+            request_session.rollback()
+            clock.advance(LEASE_SECONDS)
+            wait_for(lambda: claim.fence > 1)
+            return rows
+
+        session.add(Point(id=9, order_id=9))
+        request_session.execute(sa.text("SELECT FROM tasks FOR UPDATE"))
+        monkeypatch.setattr(LookupSql, "stored_batch", read_before_renewal)
+
+    task = shop.run(reward.message())
+    assert (task.state, task.fence > 1, shop.points()) == ("done", True, [0, 0, 9])
 
 
 @pytest.mark.slow
