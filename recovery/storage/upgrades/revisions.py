@@ -173,9 +173,8 @@ def run_downgrade(
             for name in (*checks.dropped_tables, tables.version.name):
                 migration.execute(f"DROP TABLE {name}")
             if migration.dialect.name == "postgresql":
-                migration.execute(marks.drop_function(tables))
-            for statement in re.findall(r"DROP FUNCTION [^;]+", sql):
-                migration.execute(statement)
+                for statement in (marks.drop_function(tables), *re.findall(r"DROP FUNCTION [^;]+", sql)):
+                    migration.execute(statement)
         else:
             migration.run_migrations()
 
