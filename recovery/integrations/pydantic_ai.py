@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -19,7 +19,7 @@ from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.workflows.input_changes import Snapshot
-from recovery.model.workflows.once_arguments import has_terms, hash_values
+from recovery.model.workflows.once_arguments import can_hash, has_terms, hash_values, is_kept
 from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.storage.log import warn_once
 
@@ -62,7 +62,12 @@ PROMPT_REMEDY: Final = (
 OTHER_SUBJECT: Final = "The agent's deps or history differ from those of its stored run with the same prompt"
 SUBJECT_REMEDY: Final = (
     "Runs with the same prompt are matched by their order, so one might get another's output. Name the subject in the "
-    "prompt, or read what can vary, such as a list of rows, with task.once."
+    "prompt, or read what can vary, such as a list of rows, with task.once. If the difference is harmless, "
+    "retry with --keep-steps."
+)
+SAME_PROMPT: Final = (
+    "The agent {name!r} runs several times with the same prompt, and deps that cannot be compared. A replay tells "
+    "those runs apart only by their order. Name the subject in the prompt, or loop over a list from task.once."
 )
 TOOL_CHANGED: Final = "A stored tool call no longer fits the agent's tools"
 TOOL_REMEDY: Final = (
@@ -150,7 +155,11 @@ class _AgentRun:
         if starts and f"{self.name}: start" not in starts:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
         start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
-        start["subject"] = _subject_of(self.context)
+        subject = _earlier_prompts(self.context.messages) or list(_parts_of(self.context.deps))
+        start["subject"] = hash_values(subject)
+        if ledger.run_counts[kind] > 1 and not all(map(can_hash, subject)):
+            warn_once(SAME_PROMPT.format(name=self.agent_name))
+        stored = _stored_steps().peek(f"{self.name}: start")
 
         async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
             return start
@@ -159,7 +168,8 @@ class _AgentRun:
             return
         if first["content"] != start["content"]:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
-        if first.get("subject", start["subject"]) != start["subject"]:  # Older stored runs have no subject.
+        is_compared = "subject" in first and stored is not None and not is_kept(stored.arguments)
+        if is_compared and first["subject"] != start["subject"]:
             ledger.other_subjects.add(kind)
         # A prompt that occurs once identifies its run. Its `deps` may then vary, as with a balance or the time.
         if kind in ledger.other_subjects and (ledger.run_counts[kind] > 1 or f"{kind} 2: start" in starts):
@@ -506,19 +516,24 @@ def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
 
 
-def _subject_of(context: RunContext[Any]) -> str:
-    """Hash what a run is about besides its prompt: the plain data and rows in `deps`, and what the user said before."""
-    deps = context.deps
-    members: Iterable[object] = [deps]
-    if isinstance(deps, dict):
-        members = deps.values()
-    elif isinstance(deps, list | tuple):
-        members = deps
-    elif not is_mapped(type(deps)) and (names := field_names(deps)):
-        members = [getattr(deps, name, None) for name in names]
-    parts = (part for message in context.messages for part in message.parts)
-    earlier_prompts = [part.content for part in parts if part.part_kind == "user-prompt"]
-    return hash_values([*members, *(prompt for prompt in earlier_prompts if isinstance(prompt, str))])
+def _earlier_prompts(messages: Sequence[ModelMessage]) -> list[object]:
+    """Return what the user has said before a run. That tells the turns of a conversation apart."""
+    prompts = (part.content for message in messages for part in message.parts if part.part_kind == "user-prompt")
+    return [prompt for prompt in prompts if isinstance(prompt, str)]
+
+
+def _parts_of(deps: object, levels: int = 3) -> Iterator[object]:
+    """Yield the members of `deps` one by one, so that a client among them does not keep the others from a hash."""
+    members: Iterable[object]
+    if not levels or can_hash(deps):
+        yield deps
+        return
+    if isinstance(deps, dict | list | tuple):
+        members = deps.values() if isinstance(deps, dict) else deps
+    else:
+        members = [getattr(deps, name, None) for name in field_names(deps) or ()] or [deps]
+    for member in members:
+        yield from _parts_of(member, levels - 1)
 
 
 def _watch(deps: object) -> Callable[[], bool]:

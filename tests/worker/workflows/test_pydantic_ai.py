@@ -977,7 +977,7 @@ def test_11_35_an_agent_that_makes_progress_between_rejections_goes_on(shop, ai)
     assert (finished(shop, handler, max_attempts=2).result, ai.events) == ("Done.", ["mail"] * 4)
 
 
-@pytest.mark.parametrize("given_as", ["deps", "field", "history"])
+@pytest.mark.parametrize("given_as", ["deps", "field", "nested", "history"])
 @pytest.mark.parametrize(
     ("first", "replay", "state"),
     [
@@ -996,7 +996,8 @@ def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as,
         if given_as == "history":
             request = ai.library.ModelRequest([ai.library.UserPromptPart(f"I am {name}.")])
             return {"message_history": [request, ai.library.ModelResponse([ai.library.TextPart("Hello.")])]}
-        return {"deps": name if given_as == "deps" else Customer(name, client=object())}
+        customer = Customer(name, client=object())
+        return {"deps": {"deps": name, "field": customer, "nested": Customer("shop", client=customer)}[given_as]}
 
     @app.handler("offers")
     async def offers(_, task):
@@ -1006,7 +1007,27 @@ def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as,
 
     task = run_request(shop, app, shop.send("offers", {}).task_id)
     assert task.state == state
-    assert state == "done" or "deps or history differ" in task.reason
+    if state == "failed":
+        assert "deps or history differ" in task.reason
+        customers.append(replay.split())
+        assert run_request(shop, app, shop.retry(task.task_id, keep_steps=True).task_id).state == "done"
+
+
+def test_11_35_a_conversation_may_repeat_a_prompt_while_its_deps_vary(shop, ai):
+    agent = ai.agent()
+    times = [10, 20]
+    app = App()
+
+    @app.handler("chats")
+    async def chat(_, task):
+        deps = {"now": times.pop()}
+        history = []
+        for prompt in ("Hi", "yes", "yes"):
+            history = (await agent.run(prompt, deps=deps, message_history=history)).all_messages()
+        await task.sleep(5)
+
+    assert run_request(shop, app, shop.send("chats", {}).task_id).state == "done"
+    assert not times
 
 
 def test_11_35_the_deps_of_a_single_run_may_vary(shop, ai):
