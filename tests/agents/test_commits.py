@@ -259,6 +259,8 @@ def test_15_22_a_script_and_an_environment_in_the_users_checkout_may_do_the_chec
 def test_15_18_a_pipeline_fails_if_any_of_its_programs_does(repo, check, passes):
     task = repo.task("", check=check)
     assert (task.state, task.attempts) == ("done" if passes else "pending", 1)
+    if check == "false | tail":
+        assert "any program of a pipeline" in task.last_error
 
 
 @on_sqlite
@@ -273,6 +275,7 @@ def test_15_18_a_pipeline_fails_if_any_of_its_programs_does(repo, check, passes)
         "for name in a; do ! ls | grep FAILED; done",
         "if ls | grep FAILED; then exit 1; fi",
         "ls | grep FAILED && exit 1 || true",
+        "ls | grep FAILED; test $? -ne 0",
         "ls | grep FAILED && { echo no; false; } || true",
     ],
 )

@@ -24,8 +24,8 @@ OBSERVER: Final = Path(__file__).with_name("import_observer.py")
 COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
 """Module names that are too common to identify an installed module as a copy of the project."""
 REMEDY: Final = (
-    "Set PYTHONPATH in the command, as in 'PYTHONPATH=src pytest', or install the project into a new environment, as "
-    "in 'uv run python -m pytest'."
+    "Set PYTHONPATH in the command, as in 'PYTHONPATH=$PWD/src pytest', or install the project into a new environment, "
+    "as in 'uv run python -m pytest'. Keep tests that the agent must not change outside the repository."
 )
 
 

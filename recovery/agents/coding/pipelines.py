@@ -22,8 +22,12 @@ INVERTED: Final = re.compile(
     rf"(?s){_START}!(?=[\s(])\s*(?:\([^)]*|\{{[^}}]*|{_COMMAND}){PIPE}"
     rf"|{_START}(?:el)?if\s(?:(?!\bthen\b).)*{PIPE}.*\bthen\b"
     rf"|{PIPE}{_COMMAND}&&\s*(?:\{{[^}}]*)?\b(?:exit [1-9]|false\b)"
+    rf"|{PIPE}{_COMMAND}[;\n]{_COMMAND}\$\?"
 )
-"""Matches a pipeline whose failure can make the check pass: `! a | b`, `if a | b; then` or `a | b && exit 1`."""
+"""Matches a pipeline whose failure can make the check pass: `! a | b`, `if a | b`, `a | b && exit 1`, or a test of
+`$?` right after it.
+"""
+EVERY_PROGRAM_COUNTS: Final = "any program of a pipeline can cause that, even a grep without a match"
 
 
 @cache
@@ -36,6 +40,11 @@ def shell() -> tuple[str, ...]:
     return PLAIN_SHELL
 
 
+def has_strict_pipeline(command: str) -> bool:
+    """Return whether a command has a pipeline, and leaves `pipefail` on. One inside `$(…)` counts too."""
+    return re.search(PIPE, command) is not None and "+o pipefail" not in command
+
+
 def check_pipelines(command: str) -> None:
     """Raise Misconfigured if a failure in one of the command's pipelines could make it pass."""
     code = TEXT.sub("_", command)
@@ -44,5 +53,6 @@ def check_pipelines(command: str) -> None:
     if INVERTED.search(code) and "o pipefail" not in code:
         raise Misconfigured(
             "--check negates or tests a pipeline. A pipeline fails if any of its programs does, so a failure could "
-            "pass the check. Use a file, as in 'pytest | tee log && ! grep Warning log'."
+            "pass the check. Use a file, as in 'pytest | tee log && ! grep Warning log'. If only the last program "
+            "should count, as after a grep, begin the command with 'set +o pipefail;'."
         )
