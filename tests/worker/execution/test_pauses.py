@@ -2,6 +2,7 @@
 
 import random
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +11,7 @@ from recovery.agents.command import CommandHandler
 from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.testing import sent
 from recovery.worker import Worker
+from recovery.worker.execution.pauses import FailureRecord
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.databases import only_sqlite
 from tests.plugins.seeds import new_seeds
@@ -229,6 +231,13 @@ def test_4_17_a_new_worker_frees_the_retries_that_an_earlier_one_has_put_off(sho
     billing.error = None
     start(billing.app).live(60, tick_seconds=20)
     assert shop.count_tasks(state="done") == 26
+
+
+def test_4_17_a_worker_frees_the_retries_of_another_again_after_a_minute():
+    """In a rolling deploy, the old worker may put off again what the new one has just freed."""
+    was_put_off = SimpleNamespace(attempt=2, fence=3)
+    record = FailureRecord()
+    assert [record.free_after(was_put_off, now) for now in (0, 30, 60)] == [True, False, True]
 
 
 @pytest.mark.slow
