@@ -4,12 +4,14 @@ import html
 import re
 from concurrent.futures import ThreadPoolExecutor
 from copy import copy
+from typing import Annotated
 from urllib.parse import urlencode
 
 import pytest
 
 from recovery import App, Message, WorkerSlots
 from recovery.http.views import bulk
+from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Visitor
@@ -232,6 +234,20 @@ def test_8_17_the_form_sends_to_a_task_function(firm, owner):
     run_claimable(firm, app)
     assert [task.result for task in firm.tasks()] == [1, 77]
     assert '<datalist id="functions"><option value="invoice">' in owner.get("/send").html
+
+
+@pytest.mark.parametrize("options", [{"key": "order:{order}"}, {"tenant": "{order}"}, {}])
+def test_8_17_the_form_refuses_a_function_whose_key_tenant_or_encryption_it_would_drop(firm, owner, options):
+    kind = int if options else Annotated[int, Encrypted(["A" * 43 + "="])]
+
+    @App().task(name="invoice", **options)
+    def invoice(order: kind):
+        return order
+
+    firm.send(invoice.message(1))
+    refused = owner.get("/send").post("/send", to="default", function="invoice", text='{"order": 77}')
+    assert (refused.status, firm.count_tasks()) == (422, 1)
+    assert "which this form cannot add" in refused.html
 
 
 def test_17_8_a_pause_is_not_the_reason_for_another_tenants_backlog(firm, boss):

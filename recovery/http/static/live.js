@@ -75,6 +75,11 @@ document.addEventListener("htmx:afterRequest", ({ detail }) => {
   document.querySelector("#offline span").textContent = cause;
 });
 
+// A form that the Back button restores would count as its first submission again, and do nothing.
+window.addEventListener("pageshow", (event) => {
+  if (event.persisted && document.querySelector("#live input[name=nonce]")) location.reload();
+});
+
 // On a phone, the filters would fill the first screen.
 document.addEventListener("DOMContentLoaded", () => {
   if (matchMedia("(max-width: 44rem)").matches) document.querySelector("#filters:not([data-refused])")?.removeAttribute("open");

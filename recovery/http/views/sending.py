@@ -14,8 +14,9 @@ from recovery.http.requests import envelope_of
 from recovery.http.views.forms import exact_name
 from recovery.http.views.site import Site, redirect
 from recovery.model.encoding.canonical import content_hash, task_id
+from recovery.model.encoding.encrypted import SECRET_KEY
 from recovery.model.encoding.parsing import parsed_json
-from recovery.model.messages import DEFAULT_QUEUE, FUNCTION_KEY, Access, AuthContext, function_of
+from recovery.model.messages import DEFAULT_QUEUE, FUNCTION_KEY, Access, AuthContext, Task, function_of
 
 RECENT_TASKS: Final = 200
 """How many of the latest tasks supply the functions that the form suggests."""
@@ -53,12 +54,26 @@ async def send(site: Site, request: Request, access: Access, fields: dict[str, s
     # Submitting the same form twice is a duplicate. If the user goes back and edits it, it is a new task.
     message_id = fields.get("message_id", "").strip() or content_hash(json.dumps(fields, sort_keys=True))[:24]
     message = {"to": to, "message_id": message_id, "payload": _payload(fields)}
+    if function := fields.get("function", "").strip():
+        _check_needs_no_app(await service.call(service.queue.tasks, queue=to, function=function, limit=1))
     message["title"] = fields.get("title", "").strip() or None
     envelope = envelope_of(message, replace(access, sends_to=(to,)) if access.token_id in site.linked else access)
     if access.rate and await service.call(service.queue.task, task_id(access.name, message_id)) is None:
         await service.use_rate(access)
     ack = await service.call(service.queue_of(access).receive, envelope, AuthContext(access.name))
     return redirect(request, f"/tasks/{ack.task_id}")
+
+
+def _check_needs_no_app(latest_tasks: list[Task]) -> None:
+    """Refuse a function whose last task had what only its App can add. Without that, it would run out of turn."""
+    for task in latest_tasks:
+        if task.key is not None or task.tenant is not None or SECRET_KEY in json.dumps(task.payload):
+            raise Problem(
+                422,
+                "This function's tasks have a key, a tenant or an encrypted argument, which this form cannot add. "
+                "Call its send() in Python.",
+                "function",
+            )
 
 
 def _payload(fields: dict[str, str]) -> Any:
