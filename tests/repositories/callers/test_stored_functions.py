@@ -54,7 +54,7 @@ def at_once(connection, call, *arguments, **options):
     """Make a call, and check that its only statement is a stored function."""
     with statements_of(connection) as statements:
         result = call(*arguments, **options)
-    assert [statement.startswith("SELECT * FROM") for statement in statements] == [True], statements
+    assert [statement.startswith("WITH answer AS") for statement in statements] == [True], statements
     return result
 
 
@@ -115,6 +115,25 @@ def test_9_4_a_timeout_undoes_only_its_call_and_is_not_waited_for_twice(queue, d
 
     connected(database_url, kind, scenario)
     assert [task.queue for task in queue.tasks()] == ["kept", "kept"]
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "psycopg_async", "psycopg2", "asyncpg"])
+def test_9_17_a_timeout_outside_a_function_never_lets_a_commit_fail_silently(queue, database_url, kind):
+    def delay(_connection, _cursor, statement, parameters, *_):
+        return statement.replace("TABLE answer", "SELECT answer.* FROM pg_sleep(5), answer"), parameters
+
+    def scenario(connection):
+        connection.begin()
+        queue.on(connection).send("lost", {})
+        connection.exec_driver_sql("SET LOCAL statement_timeout = 200")
+        sa.event.listen(connection, "before_cursor_execute", delay, retval=True)
+        with pytest.raises(Busy, match="retry the whole transaction"):
+            queue.on(connection).send("default", {})
+        with pytest.raises(sa.exc.PendingRollbackError):
+            connection.commit()
+
+    connected(database_url, kind, scenario)
+    assert queue.count_tasks() == 0
 
 
 def test_9_4_a_refused_call_leaves_the_transaction_intact(queue, connection):

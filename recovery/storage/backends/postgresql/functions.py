@@ -51,6 +51,11 @@ Those may have another role or search path. So a schema that only this transacti
 """
 UNREACHABLE: Final = frozenset({"42883", "3F000", "42501"})
 """The SQLSTATE codes for a missing function, a missing schema and a missing privilege."""
+ABORTED_EARLIER: Final = "25P02"
+TIMED_OUT_OUTSIDE: Final = (
+    "The statement timed out before it could protect your transaction, or while it sent its result. Roll back, then "
+    "retry the whole transaction."
+)
 NO_LONGER_FOUND: Final = (
     "recovery's stored functions were dropped, or your role may no longer use them. Roll back, then retry the whole "
     "transaction. Later calls on this engine do without the functions."
@@ -112,11 +117,16 @@ def call_function(
             statements.DRIVER, connection, function.call, {name: values[name] for name in function.arguments}
         )
     except sa.exc.DBAPIError as error:
-        if sqlstate(error) not in UNREACHABLE:
+        state = sqlstate(error)
+        if state in (None, ABORTED_EARLIER):
             raise
-        by_tables[tables] = {}
         connection.invalidate()  # The server would answer a COMMIT of the aborted transaction with a silent ROLLBACK.
-        raise SchemaMismatch(NO_LONGER_FOUND) from None
+        if state in UNREACHABLE:
+            by_tables[tables] = {}
+            raise SchemaMismatch(NO_LONGER_FOUND) from None
+        if state in LOCK_OR_STATEMENT_TIMEOUT:
+            raise Busy(TIMED_OUT_OUTSIDE) from None
+        raise
     if not result.rows:
         return None
     # A function that has undone its work adds a row whose last column is the SQLSTATE.
@@ -138,7 +148,9 @@ def _find_functions(connection: sa.Connection, tables: Tables) -> dict[str, Func
             names = all_names.split()
             arguments = tuple(argument.removeprefix(ARGUMENT_PREFIX) for argument in names[:argument_count])
             escaped_name = qualified_name.replace(":", "\\:")
-            call = sa.text(f"SELECT * FROM {escaped_name}({', '.join(f':{argument}' for argument in arguments)})")
+            invocation = f"{escaped_name}({', '.join(f':{argument}' for argument in arguments)})"
+            # This is a write. A listener that runs EXPLAIN ANALYZE for each SELECT must not repeat it.
+            call = sa.text(f"WITH answer AS (SELECT * FROM {invocation}) TABLE answer")
             columns: list[Any] = [sa.column(column) for column in names[argument_count:]]
             functions[name] = Function(compiled.mark_reusable(call.columns(*columns)), arguments)
     return functions
