@@ -276,6 +276,7 @@ def test_15_18_a_pipeline_fails_if_any_of_its_programs_does(repo, check, passes)
         "if ls | grep FAILED; then exit 1; fi",
         "ls | grep FAILED && exit 1 || true",
         "ls | grep FAILED; test $? -ne 0",
+        'ls | grep FAILED; [ "$?" -ne 0 ]',
         "ls | grep FAILED && { echo no; false; } || true",
     ],
 )

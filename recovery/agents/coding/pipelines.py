@@ -47,12 +47,12 @@ def has_strict_pipeline(command: str) -> bool:
 
 def check_pipelines(command: str) -> None:
     """Raise Misconfigured if a failure in one of the command's pipelines could make it pass."""
-    code = TEXT.sub("_", command)
+    code = TEXT.sub(lambda text: "$?" if text[0].startswith('"') and "$?" in text[0] else "_", command)
     if re.search(PIPE, code) and shell() == PLAIN_SHELL:
         raise Misconfigured("This /bin/sh would ignore a failure before the | in --check. Install bash.")
     if INVERTED.search(code) and "o pipefail" not in code:
         raise Misconfigured(
             "--check negates or tests a pipeline. A pipeline fails if any of its programs does, so a failure could "
-            "pass the check. Use a file, as in 'pytest | tee log && ! grep Warning log'. If only the last program "
-            "should count, as after a grep, begin the command with 'set +o pipefail;'."
+            "pass the check. Use a file, as in 'pytest | tee log && ! grep Warning log'. Or begin the command with "
+            "'set -o pipefail;' if that is what you mean, or with 'set +o pipefail;' if only the last program counts."
         )
