@@ -66,8 +66,8 @@ SUBJECT_REMEDY: Final = (
     "retry with --keep-steps."
 )
 SAME_PROMPT: Final = (
-    "The agent {name!r} runs several times with the same prompt, and deps that cannot be compared. A replay tells "
-    "those runs apart only by their order. Name the subject in the prompt, or loop over a list from task.once."
+    "The agent {name!r} runs several times with the same prompt, and a replay cannot compare all of its deps. It may "
+    "tell those runs apart only by their order. Name the subject in the prompt, or loop over a list from task.once."
 )
 TOOL_CHANGED: Final = "A stored tool call no longer fits the agent's tools"
 TOOL_REMEDY: Final = (
@@ -155,9 +155,10 @@ class _AgentRun:
         if starts and f"{self.name}: start" not in starts:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
         start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
-        subject = _earlier_prompts(self.context.messages) or list(_parts_of(self.context.deps))
-        start["subject"] = hash_values(subject)
-        if ledger.run_counts[kind] > 1 and not all(map(can_hash, subject)):
+        deps = self.context.deps
+        history = _earlier_prompts(self.context.messages)
+        start["subject"] = hash_values(history or _parts_of(deps))
+        if ledger.run_counts[kind] > 1 and deps is not None and (history or not can_hash(deps)):
             warn_once(SAME_PROMPT.format(name=self.agent_name))
         stored = _stored_steps().peek(f"{self.name}: start")
 

@@ -1013,7 +1013,7 @@ def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as,
         assert run_request(shop, app, shop.retry(task.task_id, keep_steps=True).task_id).state == "done"
 
 
-def test_11_35_a_conversation_may_repeat_a_prompt_while_its_deps_vary(shop, ai):
+def test_11_35_a_conversation_may_repeat_a_prompt_while_its_deps_vary(shop, ai, caplog):
     agent = ai.agent()
     times = [10, 20]
     app = App()
@@ -1028,6 +1028,7 @@ def test_11_35_a_conversation_may_repeat_a_prompt_while_its_deps_vary(shop, ai):
 
     assert run_request(shop, app, shop.send("chats", {}).task_id).state == "done"
     assert not times
+    assert "cannot compare all of its deps" in caplog.text
 
 
 def test_11_35_the_deps_of_a_single_run_may_vary(shop, ai):
