@@ -22,7 +22,7 @@ from recovery.http.requests import BODY_BYTES_MAX
 from recovery.http.service import Service
 from recovery.http.views import bulk, lists, sending, task
 from recovery.http.views.chart import Charts
-from recovery.http.views.forms import COOKIE, Refusal, check_form_token, is_cross_origin, read_form, typed_texts
+from recovery.http.views.forms import COOKIE, RefusedForm, check_form_token, is_cross_origin, read_form, typed_texts
 from recovery.http.views.site import HEADERS, REFUSAL, STATIC, Site, path_and_query, redirect, root_of
 from recovery.http.views.visitors import visitor_of
 from recovery.model.excerpts import Reading, reading
@@ -115,7 +115,7 @@ class Page:
             async with turn if access.rate else nullcontext():
                 return await act(self._site, request, access, fields)
         except (RecoveryError, Problem) as error:
-            request.scope[REFUSAL] = Refusal(problem_of(error), fields)
+            request.scope[REFUSAL] = RefusedForm(problem_of(error), fields)
             return None
 
     async def _ask_to_sign_in(self, request: Request) -> Response:
