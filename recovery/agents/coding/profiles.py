@@ -147,7 +147,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         no_key=("Missing environment variable",),
         tools=tools_of_codex,
         reports_cost=False,
-        tested=("codex 0.167.0", "codex 0.177.3"),
+        tested=("codex 0.167.0", "codex 0.177.4"),
     ),
     "grok": Profile(
         start=("grok", "--output-format", "streaming-json", "--session-id", "{session}", "{arguments}",
