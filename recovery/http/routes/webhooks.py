@@ -30,7 +30,7 @@ REFUSED: Final = "The webhook %r refused the delivery %.130r: %s"
 UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirming its signature: %s"
 
 
-class RefusedForm(NamedTuple):
+class Refusal(NamedTuple):
     """The reason why a correctly signed webhook request was refused."""
 
     problem: Problem
@@ -45,7 +45,7 @@ class WebhookApi:
         self._runtime = service.runtime
         self._cached_webhooks: dict[str, Webhook] = {}
         """A cache of webhooks by name, used to verify signatures while the database is unavailable."""
-        self._unrecorded: dict[tuple[str, str], RefusedForm] = {}
+        self._unrecorded: dict[tuple[str, str], Refusal] = {}
         self._recording: asyncio.Task[None] | None = None
         self._turns = service.turns
 
@@ -91,7 +91,7 @@ class WebhookApi:
             if isinstance(error, RateLimited):
                 problem = Problem(problem.status, f"The rate of {error.rate} was used up.")
             await self._record_refusal(
-                name, incoming.delivery_id, RefusedForm(problem, incoming.timestamp_error is not None)
+                name, incoming.delivery_id, Refusal(problem, incoming.timestamp_error is not None)
             )
             raise
 
@@ -125,7 +125,7 @@ class WebhookApi:
             raise
         return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 
-    async def _record_refusal(self, name: str, delivery_id: str, refusal: RefusedForm) -> None:
+    async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
         """Record that a webhook request was refused. If the database is down, keep trying in the background."""
         if refusal.problem.status != 503 and await self._record(name, delivery_id, refusal):
             return
@@ -146,7 +146,7 @@ class WebhookApi:
             else:
                 await asyncio.sleep(PAUSE_SECONDS)
 
-    async def _record(self, name: str, delivery_id: str, refusal: RefusedForm) -> bool:
+    async def _record(self, name: str, delivery_id: str, refusal: Refusal) -> bool:
         problem = refusal.problem
         # A redelivery may have stored it in the meantime, or a COMMIT with an unknown outcome may have succeeded.
         may_be_stored = problem.status in (429, 503)
