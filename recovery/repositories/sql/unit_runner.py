@@ -63,7 +63,7 @@ class UnitRunner:
         return self.runner.write(run, **options)
 
     def write_at_once(self, work: Callable[[Unit], R | None]) -> R | None:
-        """Try a write as one stored function in a caller's transaction. After None, nothing was changed."""
+        """Try a write as one stored function in a caller's transaction. None means that nothing was changed."""
         runner = self.runner
         # A task function's session has to see each write, and its noted messages come first.
         if not isinstance(runner, Savepoints) or runner.connection in running_functions:

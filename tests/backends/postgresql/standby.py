@@ -152,4 +152,4 @@ def until(condition: Callable[[], object]) -> None:
             if condition():
                 return
         assert time.monotonic() < end, "the servers did not come to the expected state"
-        time.sleep(0.02)
+        time.sleep(0.02)  # The servers send no event, so their state is polled.

@@ -101,7 +101,7 @@ class TurnSql(Sql):
         if any(level.has_ended_delay or level.has_unindexed for level in levels):
             return UNKNOWN_PLACES
         tenants = {tenant for level in levels for tenant in self._next_tenants(level.priority, 2)}
-        return sum(map(self._usage.room, tenants))
+        return sum(map(self._usage.allowed_starts, tenants))
 
     @classmethod
     def held_back_tenants(cls, unit: Unit, queue: str, seconds: float) -> list[str | None]:
@@ -119,7 +119,7 @@ class TurnSql(Sql):
         for level in turns._priorities():
             late.update(turns._waiting(level.priority, turns._next_tenants(level.priority, REGROUPED_MAX), seconds))
             held_back.update(turns._waiting(level.priority, stopped, 0.0))
-        if late and sum(map(turns._usage.room, late)) > min(turns._idle_slots(), limit.starts()):
+        if late and sum(map(turns._usage.allowed_starts, late)) > min(turns._idle_slots(), limit.starts()):
             return []
         return list(held_back | late)
 
@@ -143,7 +143,7 @@ class TurnSql(Sql):
         parameters = self._parameters(priority) | {"with_isolated": with_isolated}
         wanted = count
         while tenants := self._next_tenants(priority, wanted):
-            starts = {tenant: min(count, self._usage.room(tenant)) for tenant in tenants}
+            starts = {tenant: min(count, self._usage.allowed_starts(tenant)) for tenant in tenants}
             depth = min(math.ceil(wanted / len(tenants)), max(starts.values()))
             locked = self.fetch(SearchRow, statement, **parameters, groups=_groups(tenants), limit=depth)
             by_tenant: dict[str | None, list[SearchRow]] = {tenant: [] for tenant in tenants}
