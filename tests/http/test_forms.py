@@ -4,15 +4,12 @@ import html
 import re
 from concurrent.futures import ThreadPoolExecutor
 from copy import copy
-from typing import Annotated
 from urllib.parse import urlencode
 
 import pytest
 
-from recovery import App, Message, WorkerSlots
+from recovery import Message, WorkerSlots
 from recovery.http.views import bulk
-from recovery.integrations.encryption import Encrypted
-from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Visitor
 from tests.plugins.steps import started
@@ -220,34 +217,13 @@ def test_8_17_a_slip_in_a_name_makes_no_queue(firm, owner):
 
 
 @on_sqlite
-def test_8_17_the_form_sends_to_a_task_function(firm, owner):
-    app = App()
-
-    @app.task(name="invoice")
-    def invoice(order=1):
-        return order
-
-    for function, text in (("invoice", "[77]"), ("invoice", "Do it."), ("in\tvoice", ""), ("", "")):
-        assert owner.post("/send", to="default", function=function, text=text).status == 422
-    for text in ('{"order": 77}', ""):
-        owner.get("/send").post("/send", to="default", function="invoice ", text=text, format="prompt")
-    run_claimable(firm, app)
-    assert [task.result for task in firm.tasks()] == [1, 77]
-    assert '<datalist id="functions"><option value="invoice">' in owner.get("/send").html
-
-
-@pytest.mark.parametrize("options", [{"key": "order:{order}"}, {"tenant": "{order}"}, {}])
-def test_8_17_the_form_refuses_a_function_whose_key_tenant_or_encryption_it_would_drop(firm, owner, options):
-    kind = int if options else Annotated[int, Encrypted(["A" * 43 + "="])]
-
-    @App().task(name="invoice", **options)
-    def invoice(order: kind):
-        return order
-
-    firm.send(invoice.message(1))
-    refused = owner.get("/send").post("/send", to="default", function="invoice", text='{"order": 77}')
-    assert (refused.status, firm.count_tasks()) == (422, 1)
-    assert "which this form cannot add" in refused.html
+def test_8_17_the_form_sends_no_task_function(firm, owner):
+    """Only its App can encrypt its arguments, and add its key and tenant."""
+    text = '{"recovery:function": "charge", "card": "4242"}'
+    refused = owner.get("/send").post("/send", to="default", text=text, format="json")
+    assert (refused.status, firm.count_tasks()) == (422, 0)
+    assert "send() in Python" in refused.html
+    assert 'name="function"' not in refused.html
 
 
 def test_17_8_a_pause_is_not_the_reason_for_another_tenants_backlog(firm, boss):

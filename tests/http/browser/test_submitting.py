@@ -81,10 +81,10 @@ def double_click_on_tasks(clicker, url, queue):
     page = clicker.page
     state = page.locator("#live > .head .state")
     page.goto(f"{url}/send")
-    page.get_by_label("Function (optional)").fill("invoice")
+    page.get_by_label("JSON payload").check()
     page.get_by_label("Task", exact=True).fill('{"order": 77}')
     clicker.click("send", "Send as boss")
-    assert [task.function for task in queue.tasks()] == ["invoice"]
+    assert [task.payload for task in queue.tasks()] == [{"order": 77}]
     clicker.confirm("task cancel", "#do-cancel", "Cancel now")
     expect(state).to_have_text("cancelled")
     clicker.confirm("task close", "#do-close", "Resolve without a result now")
