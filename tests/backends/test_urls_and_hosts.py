@@ -62,12 +62,6 @@ def test_9_10_white_space_around_a_url(command, queue, form):
     assert queue.counts().received == 1
 
 
-def test_9_10_a_database_with_white_space_in_its_name_is_not_left_in_silence(tmp_path, caplog):
-    (tmp_path / "q.db\r").touch()
-    open_engine(f"sqlite:///{tmp_path}/q.db\r")
-    assert "q.db\\r' is not used" in caplog.text
-
-
 @only_sqlite
 @pytest.mark.parametrize(
     "words",
@@ -98,16 +92,21 @@ def test_9_10_an_empty_variable_is_harmless_beside_an_app_with_a_database(comman
 
 
 @pytest.mark.parametrize("call", [Queue.open, migrate, lambda url: App(url=url)], ids=["open", "migrate", "App"])
-def test_9_10_an_empty_url_never_leads_to_the_default_file(monkeypatch, call):
+@pytest.mark.parametrize("has_variable", [False, True])
+def test_9_10_an_empty_url_never_leads_to_another_database(monkeypatch, tmp_path, call, has_variable):
     monkeypatch.delenv("RECOVERY_URL", raising=False)
+    if has_variable:
+        monkeypatch.setenv("RECOVERY_URL", f"sqlite:///{tmp_path}/production.db")
     with pytest.raises(Misconfigured, match="The URL is empty"):
         call(" ")
 
 
 @only_sqlite
-def test_9_10_an_empty_url_is_the_variable_with_a_warning(command, caplog):
-    assert command.run("status", "--url", "").code == 0
-    assert f"The URL is empty, so {command.url} is used" in caplog.text
+@pytest.mark.parametrize("words", [["status"], ["purge"], ["mcp"], ["up"], ["up", "team.toml"]], ids=" ".join)
+def test_9_10_an_empty_option_does_not_mean_the_variable(command, words):
+    (command.folder / "team.toml").write_text('[one]\nhandler = "json:dumps"')
+    ran = command.run(*words, "--url", "")
+    assert (ran.code, "The URL is empty" in ran.err) == (2, True)
 
 
 @pytest.mark.parametrize(
