@@ -1,4 +1,4 @@
-"""A search path that SET has changed does not get a second set of tables by accident (9.14)."""
+"""A migration does not create a second set of tables by accident (9.14)."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -73,6 +73,15 @@ def test_9_14_a_schema_in_the_url_gets_its_own_tables(url):
         migrate(connection, table_prefix="mail_")
     assert {"tasks", "mail_tasks"} <= set(table_names(url, "acme"))
     Queue.open(own_url).close()
+
+
+def test_9_14_a_migration_that_forgets_the_schema_is_refused(empty_url):
+    """Senders that forget it too would then succeed, and no worker would see their tasks."""
+    migrate(empty_url, schema="jobs")
+    with pytest.raises(Misconfigured, match=r'second set of tables.*schema="jobs".*schema="public"'):
+        migrate(empty_url)
+    assert table_names(empty_url, "public") == []
+    assert migrate(empty_url, schema="public") == migrate(empty_url) == VERSION
 
 
 def test_9_14_of_two_tenants_that_migrate_at_once_the_second_is_refused(empty_url):

@@ -40,7 +40,7 @@ def test_9_14_the_same_code_on_both_databases(database_url, engine, monkeypatch)
 @only_postgresql
 def test_9_14_beside_a_tenant(database_url, engine):
     """Its map and its search path do not move the tables. Without a schema they would, and the error says so."""
-    migrate(database_url)
+    migrate(database_url, schema="public")
     tenant = engine.execution_options(schema_translate_map={None: "tenant"})
     with Queue.open(database_url, principal="shop", schema=SCHEMA) as queue, Queue.open(database_url) as unqualified:
         with Session(tenant) as session, session.begin():
@@ -72,7 +72,7 @@ def test_9_14_tables_that_are_not_found(database_url, query, schema, advice):
 @only_postgresql
 def test_9_14_tables_in_the_default_schema(empty_url, engine):
     """Somebody has migrated without the schema that the queue names."""
-    migrate(empty_url)
+    migrate(empty_url, schema="public")
     advice = "in the default schema, not in 'jobs'. To use them, leave out"
     with pytest.raises(SchemaMismatch, match=advice):
         Queue.open(empty_url, schema="jobs")
@@ -99,7 +99,7 @@ def test_9_14_the_command(command):
 @only_postgresql
 def test_9_14_doctor(command):
     """An index of the same name in another schema does not count."""
-    migrate(command.url)
+    migrate(command.url, schema="public")
     assert command.run("doctor", "--schema", SCHEMA).code == 0
     engine = open_engine(command.url)
     with engine.begin() as connection:
@@ -134,12 +134,12 @@ def test_9_14_deliver(command, receiver_url):
 
 @pytest.mark.slow
 @only_postgresql
-@pytest.mark.parametrize(("first", "second"), [(None, "jobs"), ("jobs", None)])
-def test_9_14_a_second_set_of_tables_gets_a_warning(empty_url, caplog, first, second):
-    migrate(empty_url, schema=first)
+@pytest.mark.parametrize(("query", "schema"), [("", "jobs"), ("?options=-csearch_path%3Dpublic", None)])
+def test_9_14_a_chosen_second_set_of_tables_gets_a_warning(empty_url, caplog, query, schema):
+    migrate(empty_url, schema=None if schema else "jobs")
     assert "second" not in caplog.text
     for _ in range(2):
-        migrate(empty_url, schema=second)
+        migrate(empty_url + query, schema=schema)
     assert caplog.text.count("a second, empty set of tables") == 1
 
 

@@ -197,7 +197,7 @@ def test_9_31_a_function_notices_another_isolation_level(queue, connection):
 
 def test_9_17_a_function_uses_the_tables_of_its_schema_and_prefix(queue, database_url, plain_engine):
     recovery.migrate(database_url, schema="jobs", table_prefix="x" * 24)
-    recovery.migrate(database_url, table_prefix="x" * 24)
+    recovery.migrate(database_url, schema="public", table_prefix="x" * 24)
     settings = Settings(principal="me", schema="jobs", table_prefix="x" * 24)
     with plain_engine.begin() as connection:
         connection.exec_driver_sql(f"CREATE TEMPORARY TABLE {'x' * 24}inbox (LIKE {'x' * 24}inbox INCLUDING ALL)")
