@@ -43,10 +43,6 @@ PLACE_BYTES: Final = 1_000_000
 SAME_URL_REMEDY: Final = (
     "Give it the same URL, or leave out --url and RECOVERY_URL. For a team file, set url in the file, or RECOVERY_URL."
 )
-BOUND_TOO_LATE: Final = (
-    "The worker connected before on_start, so it does not call your engine's do_connect listener or password "
-    "function. Bind the sessions when the App is imported, or put the TLS settings and credentials into its URL."
-)
 NEEDS_APP: Final = (
     "The code of {name} supplies the credentials for its database, and this command does not import it. Pass a "
     "complete URL with --url, or run `recovery serve --app` and `recovery work --app`."
@@ -233,10 +229,9 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """Check that the worker is not missing connection settings from engines created in an `on_start` hook.
+        """Raise Misconfigured if the worker may lack the TLS settings of an engine that an `on_start` hook has created.
 
         The worker normally copies the settings of the App's SQLAlchemy engines, but these hooks run too late for that.
-        Stricter TLS settings cause an error, and a callback that supplies credentials causes a warning.
         """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
@@ -244,8 +239,6 @@ class ServedApp:
                 engine = engine_of(factory)
             if engine is not None:
                 check_tls(url, engine)
-                if needs_application_credentials(engine, url):
-                    warn_once(BOUND_TOO_LATE)
 
     def _engines(self, app: App) -> list[tuple[sa.Engine, Context]]:
         engines = []

@@ -56,8 +56,8 @@ REFUSED_BY_POOLER: Final = (
     "If its tables are not in the default schema, specify their schema with schema=."
 )
 UNKNOWN_TLS: Final = (
-    "The queue's URL has no sslmode, and does not get the TLS settings that your own code may give to your engine "
-    f"(creator=, or a do_connect listener). {REMEDY}"
+    "The queue's URL has no sslmode, and the queue cannot read the TLS settings that your own code may give to your "
+    f"engine (creator=, pool=, or a do_connect listener). {REMEDY} If TLS is optional, write sslmode=prefer."
 )
 LISTENER_FAILED: Final = (
     "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Try again. The "
@@ -71,10 +71,6 @@ WITHOUT_LISTENER: Final = (
 OTHER_USER: Final = (
     "Your engine's do_connect listener changes the URL's user. The queue's own connections serve all requests, so if "
     "that user depends on the request, give the App a URL with a user of its own. Otherwise, leave it out of the URL."
-)
-OWN_CODE: Final = (
-    "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
-    f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
 )
 TLS_MODES: Final = ("require", "verify-ca", "verify-full")
 """The values of `sslmode` that demand TLS, from the weakest to the strictest."""
@@ -112,7 +108,7 @@ def needs_code(engine: sa.Engine) -> bool:
 
 
 def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if the application's engine requires TLS, but recovery's URL for that server does not."""
+    """Raise Misconfigured if the application's engine may require TLS, but recovery's URL has no sslmode."""
     if "sslmode" in url.query or "PGSSLMODE" in os.environ:
         return
     arguments = sqlalchemy_internals.connect_arguments(engine)
@@ -122,10 +118,15 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
     is_same_server = host == url.query.get("host", url.host) and str(port or 5432) == str(url.port or 5432)
     if is_same_server and options.get("sslmode") in TLS_MODES:
         raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
-    # If application code creates the engine's connections, its TLS requirements are unknown, so only warn.
     has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
     if has_own_code and (is_same_server or host is None):
-        warn_once(UNKNOWN_TLS)
+        raise Misconfigured(UNKNOWN_TLS)
+
+
+def _require_sslmode(options: Mapping[str, Any]) -> None:
+    """Refuse to guess what the application's own connection code requires of TLS."""
+    if "sslmode" not in options and "PGSSLMODE" not in os.environ:
+        raise Misconfigured(UNKNOWN_TLS)
 
 
 def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
@@ -149,13 +150,13 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if (dialect := dialect_of()) is None:
             raise Misconfigured("The engine for which this queue was opened no longer exists. Open a new queue.")
         if arguments is None:
-            warn_once(OWN_CODE)
+            _require_sslmode(own_arguments)
             return None
         current = _marked_copy(arguments)
         try:
             # Without a `context`, the application's code runs in the connecting thread's context.
             variables = copy_context() if context is None else context.copy()
-            current = variables.run(_current_arguments, dialect, record, current)
+            current, is_complete = variables.run(_current_arguments, dialect, record, current)
         except Exception as error:  # The listener may need a request, or the service that issues passwords is down.
             with suppress(own_dialect.loaded_dbapi.OperationalError):  # For example, the URL lacks the password.
                 if "sslmode" in kept:
@@ -169,19 +170,15 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
                     warn_once(WITHOUT_LISTENER.format(error=type(error).__name__))
                     return connection
             raise Unavailable(LISTENER_FAILED.format(error=type(error).__name__)) from error
+        if not is_complete:
+            _require_sslmode(own_arguments | _for_libpq(dialect, current)[0])
         _record_tls_demand(dialect, current)
         return apply(dialect, current, positional, own_arguments)
 
     def apply(dialect: sa.Dialect, current: dict[str, Any], positional: Any, own_arguments: dict[str, Any]) -> Any:
         """Add the engine's current arguments to the queue's. Return a connection, if SQLAlchemy cannot make it."""
-        options, dropped = _for_libpq(dialect, current)
+        options = _copied_options(dialect, current, engine_url, in_url)
         _check_certificates(current.get("ssl"), options, has_own_tls=has_own_tls)
-        if sqlalchemy_internals.connect_listeners(dialect):
-            dropped += _remove_location_options(
-                options, engine_url, in_url, keeps_options=_has_unchanged_options(current)
-            )
-        if dropped:
-            warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
         # A listener on all engines may have added `ssl`.
         for removed in ((arguments or {}).keys() - current.keys()) | {"ssl"}:
             own_arguments.pop(removed, None)
@@ -189,6 +186,18 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if "server_settings" in current and "options" in own_arguments and not has_own_url:
             return _connect_with_optional_settings(own_dialect, positional, own_arguments)
         return None
+
+
+def _copied_options(
+    dialect: sa.Dialect, arguments: Mapping[str, Any], url: sa.URL, in_url: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the libpq options that the queue takes from an engine's connection arguments, and warn of the rest."""
+    options, dropped = _for_libpq(dialect, arguments)
+    if sqlalchemy_internals.connect_listeners(dialect):
+        dropped += _remove_location_options(options, url, in_url, keeps_options=_has_unchanged_options(arguments))
+    if dropped:
+        warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
+    return options
 
 
 def _check_certificates(tls: object, options: dict[str, str], *, has_own_tls: bool) -> None:
@@ -312,28 +321,32 @@ def _intercept(*positional: object, **arguments: object) -> NoReturn:
     raise _Intercepted(positional, arguments)
 
 
-def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Run the application's `do_connect` listeners and password function, and return the connection arguments."""
+def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> tuple[dict[str, Any], bool]:
+    """Run the application's `do_connect` listeners and password function.
+
+    Return the connection arguments, and whether they are complete. They are not if a listener connects by itself.
+    """
     # The arguments are in the format of the application's driver, because its listeners expect that.
     positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
     stand_in = copy(dialect)
     vars(stand_in)["connect"] = _intercept
+    is_complete = True
     try:
         for listener in sqlalchemy_internals.connect_listeners(dialect):
             if (connection := listener(stand_in, record, positional, arguments)) is not None:
                 connection.close()
-                warn_once(OWN_CODE)
+                is_complete = False
                 break
     except _Intercepted as call:
         positional, arguments = call.args
     except sa.exc.MissingGreenlet:  # The listener tried to connect under asyncio, or to await something else.
-        warn_once(OWN_CODE)
+        is_complete = False
     if callable(arguments.get("password")):
         arguments["password"] = arguments["password"]()
     if inspect.iscoroutine(arguments.get("password")):  # It may need the application's event loop.
         arguments.pop("password").close()
         warn_once(ASYNC_PASSWORD)
-    return {"dsn": next(iter(positional), None), **arguments}
+    return {"dsn": next(iter(positional), None), **arguments}, is_complete
 
 
 def _for_libpq(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> tuple[dict[str, str], list[str]]:

@@ -134,8 +134,8 @@ def test_9_22_another_url_without_tls_is_refused(url):
         app.task(lambda: None, name="charge").send()
 
 
-def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url, make_app, caplog):
-    """It is refused if the host is in `connect_args`. What a listener would require is unknown, hence a warning."""
+def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url):
+    """It is refused if the host is in `connect_args`, and if a listener, which is not called, may require TLS."""
     without_host = url._replace(host=None, port=None)
     engine = sa.create_engine(
         without_host.set(drivername="postgresql+psycopg"),
@@ -143,9 +143,13 @@ def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url, 
     )
     with pytest.raises(Misconfigured, match="requires TLS"):
         App(session=sessionmaker(engine), url=url, principal="shop").get_queue()
-    _, charge = make_app(url.set(database="orders"), "psycopg", listener=lambda *_: None, url=url)
-    charge.send()
-    assert "has no sslmode" in caplog.text
+    engine = sa.create_engine(url.set(drivername="postgresql+psycopg", database="orders"))
+    sa.event.listen(engine, "do_connect", lambda *event: event[3].update(sslmode="require"))
+    with pytest.raises(Misconfigured, match="has no sslmode"):
+        App(session=sessionmaker(engine), url=url, principal="shop").get_queue()
+    app = App(session=sessionmaker(engine), url=url.update_query_dict({"sslmode": "prefer"}), principal="shop")
+    with app.get_queue() as queue:
+        assert queue.tasks() == []
 
 
 def test_9_22_sessions_that_are_bound_after_the_first_use(url):
@@ -168,32 +172,62 @@ def test_9_22_an_app_with_another_url_asks_for_one_session(url, make_app):
 LATE = """
 import recovery, sqlalchemy as sa, sqlalchemy.orm
 app = recovery.App(session=sa.orm.sessionmaker(), url={url!r}, principal="shop")
-app.on_start(lambda: app.session.configure(bind=sa.create_engine({url!r}, connect_args=dict(sslmode="require"))))
+@app.on_start
+def bind():
+    engine = sa.create_engine({url!r}, connect_args={arguments!r})
+    sa.event.listen(engine, "do_connect", lambda *event: event[3].update(sslmode="require"))
+    app.session.configure(bind=engine)
 app.task(lambda: None, name="charge")
 """
 
 
 @pytest.mark.slow
-def test_9_22_a_worker_checks_an_engine_from_on_start(url, tmp_path):
+@pytest.mark.parametrize("arguments", [{"sslmode": "require"}, {}])
+def test_9_22_a_worker_checks_an_engine_from_on_start(url, tmp_path, arguments):
     text = url.set(drivername="postgresql+psycopg").render_as_string(hide_password=False)
-    (tmp_path / "shop.py").write_text(LATE.format(url=text))
-    assert "requires TLS" in " ".join(run("console", "recovery work --app shop:app --drain || true", tmp_path).split())
+    (tmp_path / "shop.py").write_text(LATE.format(url=text, arguments=arguments))
+    printed = " ".join(run("console", "recovery work --app shop:app --drain || echo refused", tmp_path).split())
+    assert "refused" in printed
+    assert "has no sslmode" in printed
 
 
-def test_9_22_a_listener_that_connects_by_itself_is_warned_of(url, make_app, caplog):
-    _, charge = make_app(url, "psycopg", listener=lambda *event: psycopg.connect(**event[3]))
-    charge.send()
-    assert "made by your own code" in caplog.text
+@pytest.mark.parametrize("code", ["creator", "listener", "async listener"])
+def test_9_22_code_that_connects_by_itself_needs_an_sslmode(url, monkeypatch, code):
+    """What it requires of TLS cannot be read."""
+
+    def send(engine_url):
+        def connect(*_):
+            return psycopg.connect(url.set(drivername="postgresql").render_as_string(hide_password=False))
+
+        if code == "async listener":
+            engine = create_async_engine(engine_url.set(drivername="postgresql+psycopg"))
+            sa.event.listen(engine.sync_engine, "do_connect", lambda *_: sa.util.await_only(asyncio.sleep(0)))
+            app = App(session=async_sessionmaker(engine), principal="shop")
+        else:
+            options = {"creator": lambda: connect()} if code == "creator" else {}
+            engine = sa.create_engine(engine_url.set(drivername="postgresql+psycopg"), **options)
+            if code == "listener":
+                sa.event.listen(engine, "do_connect", connect)
+            app = App(session=sessionmaker(engine), principal="shop")
+        try:
+            return app.task(lambda: None, name="charge").send()
+        finally:
+            app.get_queue().engine.dispose()
+
+    with pytest.raises(Misconfigured, match="has no sslmode"):
+        send(url)
+    assert not send(url.update_query_dict({"sslmode": "prefer"})).duplicate
+    monkeypatch.setenv("PGSSLMODE", "prefer")
+    assert not send(url).duplicate
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
-def test_9_22_a_listener_may_pass_its_credentials_to_the_dialect(url, make_app, driver, caplog):
+def test_9_22_a_listener_may_pass_its_credentials_to_the_dialect(url, make_app, driver):
     def listener(dialect, _record, positional, arguments):
         return dialect.connect(*positional, **arguments | {"user": url.username})
 
     _, charge = make_app(url.set(username="nobody"), driver, listener=listener)
     assert not charge.send().duplicate
-    assert "your own code" not in caplog.text
 
 
 @pytest.mark.parametrize("tenant", [{"options": "-c search_path=ann"}, {"dbname": "ann"}, {"port": 1}])
