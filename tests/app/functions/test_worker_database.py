@@ -70,5 +70,12 @@ def test_4_32_other_tables_warn(work, command):
 
 
 @on_sqlite
-def test_4_32_a_handler_that_loads_a_url_warns(work, command):
-    assert "sets RECOVERY_URL" in work(source=("--handler", "shop:export"), dotenv={"RECOVERY_URL": command.url})
+def test_4_32_a_handler_that_loads_another_url_is_refused(work, command, tmp_path):
+    """The worker would serve the default file, while the module's senders use the other database."""
+    handler = ("--handler", "shop:export")
+    dotenv = {"RECOVERY_URL": command.url}
+    work("--url", command.url, source=handler, dotenv=dotenv)
+    work(source=handler, dotenv={"RECOVERY_URL": f"sqlite:///{tmp_path}/./recovery/recovery.db"})
+    work(source=handler, dotenv=dotenv, RECOVERY_URL=command.url)
+    ran = command.run("work", *handler, "--drain")
+    assert (ran.code, "sets RECOVERY_URL" in ran.err) == (2, True)
