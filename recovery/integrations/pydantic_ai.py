@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -17,15 +17,16 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.encoding.comparison import field_names, is_mapped
+from recovery.model.encoding.comparison import is_mapped
 from recovery.model.workflows.input_changes import Snapshot
-from recovery.model.workflows.once_arguments import can_hash, has_terms, hash_values, is_kept
-from recovery.model.workflows.stored_steps import StoredSteps
+from recovery.model.workflows.once_arguments import closure_hash_in, has_terms
+from recovery.model.workflows.stored_steps import KEEP_IF_SAME, StoredSteps
 from recovery.storage.log import warn_once
 
 try:
     from pydantic_ai import (
         AgentRunResult,
+        InstructionPart,
         ModelAPIError,
         ModelMessage,
         ModelResponse,
@@ -38,6 +39,7 @@ try:
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
 
+    from recovery.integrations.agent_inputs import RunInputs, content_of
     from recovery.integrations.agent_verdicts import REJECTIONS, Verdict
 except ImportError as error:
     raise ImportError("Durable needs pydantic-ai 2.85 or later: pip install -U pydantic-ai-slim") from error
@@ -59,15 +61,11 @@ PROMPT_REMEDY: Final = (
     "Code between steps runs again, so read what can vary, such as the time or a list of rows, with task.once. If a "
     "deploy has reworded the prompt, restore it and retry."
 )
-OTHER_SUBJECT: Final = "The agent's deps or history differ from those of its stored run with the same prompt"
-SUBJECT_REMEDY: Final = (
-    "Runs with the same prompt are matched by their order, so one might get another's output. Name the subject in the "
-    "prompt, or read what can vary, such as a list of rows, with task.once. If the difference is harmless, "
-    "retry with --keep-steps."
-)
-SAME_PROMPT: Final = (
-    "The agent {name!r} runs several times with the same prompt, and a replay cannot compare all of its deps. It may "
-    "tell those runs apart only by their order. Name the subject in the prompt, or loop over a list from task.once."
+OTHER_INPUT: Final = "The agent's run differs from its stored one in its {name}"
+INPUT_REMEDY: Final = f"Code between steps runs again, so read what can vary with task.once. {KEEP_IF_SAME}"
+SAME_INPUTS: Final = (
+    "The agent {name!r} runs several times with the same prompt, and no JSON value or row in its deps tells those runs "
+    "apart. If they have different subjects, a replay could swap their outputs. Name the subject in the prompt."
 )
 TOOL_CHANGED: Final = "A stored tool call no longer fits the agent's tools"
 TOOL_REMEDY: Final = (
@@ -77,11 +75,6 @@ TOOL_REMEDY: Final = (
 OTHER_FILE: Final = (
     "In a replay of the agent {name!r}, an attachment has another file id or URL query. If it is another file, the "
     "stored answer is wrong. Upload the file, or sign the URL, with task.once."
-)
-VERDICT_KEPT: Final = (
-    "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
-    "effects may differ. Read and change its data with current_steps().once. If you have just repaired the "
-    "validator, there is nothing to do: it judges the model's next output."
 )
 OUTPUT_CHANGED: Final = (
     "A validator of the agent {name!r} has returned a different output in a replay, and the task continues with that "
@@ -102,8 +95,8 @@ class _Ledger:
     """What the agents have done in one run of a handler."""
 
     run_counts: Counter[str] = field(default_factory=Counter)
-    other_subjects: set[str] = field(default_factory=set)
-    """The agents and prompts of the runs whose `deps` or history differ from the stored ones."""
+    runs_by_inputs: dict[str, str] = field(default_factory=dict)
+    """The name of the first run with each combination of agent, prompt and other inputs."""
     reported_usd: Decimal = Decimal()
 
 
@@ -113,7 +106,10 @@ class _AgentRun:
 
     agent_name: str
     context: RunContext[Any]
+    inputs: RunInputs
     name: str = ""
+    accepts_other_inputs: bool = False
+    """Whether the stored run counts even for other inputs, as after a retry with `keep_steps`."""
     stored_names: list[str] = field(default_factory=list)
     stored_tools: defaultdict[int, set[str]] = field(default_factory=lambda: defaultdict(set))
     """The names of the stored tool calls that have not been replayed, by turn."""
@@ -144,7 +140,7 @@ class _AgentRun:
         steps = handlers.current_steps()
         prompt = self.context.prompt or ()
         parts = [prompt] if isinstance(prompt, str) else prompt
-        digest = hashlib.sha256(b"\0".join(map(_content_of, parts))).hexdigest()[:8]
+        digest = hashlib.sha256(b"\0".join(map(content_of, parts))).hexdigest()[:8]
         agent = _shortened(self.agent_name)
         kind = f"{agent} {digest}"
         ledger = _ledger()
@@ -155,12 +151,8 @@ class _AgentRun:
         if starts and f"{self.name}: start" not in starts:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
         start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
-        deps = self.context.deps
-        history = _earlier_prompts(self.context.messages)
-        start["subject"] = hash_values(history or _parts_of(deps))
-        if ledger.run_counts[kind] > 1 and deps is not None and (history or not can_hash(deps)):
-            warn_once(SAME_PROMPT.format(name=self.agent_name))
         stored = _stored_steps().peek(f"{self.name}: start")
+        self.accepts_other_inputs = stored is not None and closure_hash_in(stored.arguments) is None
 
         async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
             return start
@@ -169,17 +161,17 @@ class _AgentRun:
             return
         if first["content"] != start["content"]:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
-        is_compared = "subject" in first and stored is not None and not is_kept(stored.arguments)
-        if is_compared and first["subject"] != start["subject"]:
-            ledger.other_subjects.add(kind)
-        # A prompt that occurs once identifies its run. Its `deps` may then vary, as with a balance or the time.
-        if kind in ledger.other_subjects and (ledger.run_counts[kind] > 1 or f"{kind} 2: start" in starts):
-            _fail(OTHER_SUBJECT, SUBJECT_REMEDY)
         if first["files"] != start["files"]:
             warn_once(OTHER_FILE.format(name=self.agent_name))
             _stored_steps().note_difference(f"{self.name}: start")
         self.first_run_id = first["run_id"]
         self.stored_time = datetime.fromisoformat(first["at"])
+
+    def _refuse_other_input(self, name: str) -> None:
+        """Fail as an unnamed `once` with other arguments does, before a stored result is used for another subject."""
+        if not self.accepts_other_inputs:
+            _fail(OTHER_INPUT.format(name=name), INPUT_REMEDY)
+        _stored_steps().note_difference(f"{self.name}: start")
 
     async def take_step(self, operation_id: DurableOperationId, name: str, body: Callable[[], Awaitable[Any]]) -> Any:
         """Run one of pydantic-ai's operations, or return its stored result."""
@@ -200,7 +192,7 @@ class _AgentRun:
             if not is_model_call:
                 return _as_text(await _with_cost_of_helpers(body, self))
             try:
-                return _as_text(_with_facts(_with_cost(await body())))
+                return _as_text(_with_facts(_with_cost(await body()), inputs=self.inputs.as_json()))
             except ModelAPIError as error:  # A fallback may still answer this turn.
                 errors.append(error)
                 return handlers.Unstored()
@@ -214,6 +206,8 @@ class _AgentRun:
         result = json.loads(text)
         if (is_model_call or is_tool_call) and (facts := result.pop(METADATA_KEY, None)):
             self.stored_time = datetime.fromisoformat(facts["at"])
+            if "inputs" in facts and (other_input := self.inputs.difference_from(facts["inputs"])):
+                self._refuse_other_input(other_input)
             if is_stored and facts.get("usage"):
                 self.context.usage.incr(durable_exec.JSON_CODEC.load(RunUsage, facts["usage"]))
         return result
@@ -228,6 +222,13 @@ class _AgentRun:
         if self.context.usage == usage:
             return _with_facts(result)
         return _with_facts(result, usage=durable_exec.JSON_CODEC.dump(RunUsage, self.context.usage - usage))
+
+    def notice_instructions(self, parts: Sequence[InstructionPart]) -> None:
+        """Complete the run's inputs. Warn if they equal another run's, although its `deps` may be another object."""
+        self.inputs.notice_instructions(parts)
+        inputs = f"{self.name.rpartition(' ')[0]} {self.inputs.as_json()}"
+        if self.context.deps is not None and _ledger().runs_by_inputs.setdefault(inputs, self.name) != self.name:
+            warn_once(SAME_INPUTS.format(name=self.agent_name))
 
     def notice_tool(self, name: str) -> None:
         """Record that a tool is about to be called."""
@@ -290,13 +291,12 @@ class _AgentRun:
         return verdict.output
 
     def _settle(self, step_name: str, verdict: Verdict, first: dict[str, Any]) -> Any:
-        """Warn that the verdicts differ. Return the new output if both accept it, or else repeat the first verdict."""
+        """Return the new output with a warning if both verdicts accept it, or else repeat the first verdict."""
         # What the validators added to the first output may name a row, a file or a link that is gone.
         if verdict.accepts_like(first):
             _stored_steps().note_difference(step_name)
             warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
             return verdict.output
-        warn_once(VERDICT_KEPT.format(name=self.agent_name))
         return self._repeat(verdict, first)
 
     def _repeat(self, verdict: Verdict, first: dict[str, Any]) -> Any:
@@ -443,7 +443,7 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
             raise handlers.Failed(f"A durable agent needs steps. {error}", retryable=False) from None
         if handlers.inside_step.get() is not None:
             return await super().wrap_run(ctx, handler=handler)
-        run = _AgentRun(self.name, ctx)
+        run = _AgentRun(self.name, ctx, RunInputs(ctx.deps, ctx.messages))
         _agent_runs().append(run)
         try:
             await run.begin()
@@ -468,8 +468,9 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         return durable_exec.conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
     async def before_model_request(self, ctx: RunContext[Any], request_context: Any) -> Any:
-        """Set the request's times now, because some models store a hash of the messages that they get."""
+        """Note the instructions. Set the request's times now, because some models store a hash of its messages."""
         for run in _current_run():
+            run.notice_instructions(request_context.model_request_parameters.instruction_parts or ())
             run.set_times(ctx.messages)
             run.set_times(request_context.messages)
         return await super().before_model_request(ctx, request_context)
@@ -512,29 +513,9 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
 
 def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     """Hash a prompt's content, and apart from that its references to files, which can vary for one file."""
-    content = [(hashlib.sha256(_content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
+    content = [(hashlib.sha256(content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
     files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
     return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
-
-
-def _earlier_prompts(messages: Sequence[ModelMessage]) -> list[object]:
-    """Return what the user has said before a run. That tells the turns of a conversation apart."""
-    prompts = (part.content for message in messages for part in message.parts if part.part_kind == "user-prompt")
-    return [prompt for prompt in prompts if isinstance(prompt, str)]
-
-
-def _parts_of(deps: object, levels: int = 3) -> Iterator[object]:
-    """Yield the members of `deps` one by one, so that a client among them does not keep the others from a hash."""
-    members: Iterable[object]
-    if not levels or can_hash(deps):
-        yield deps
-        return
-    if isinstance(deps, dict | list | tuple):
-        members = deps.values() if isinstance(deps, dict) else deps
-    else:
-        members = [getattr(deps, name, None) for name in field_names(deps) or ()] or [deps]
-    for member in members:
-        yield from _parts_of(member, levels - 1)
 
 
 def _watch(deps: object) -> Callable[[], bool]:
@@ -563,14 +544,6 @@ def _with_facts(result: Any, **facts: object) -> object:
 def _as_text(value: object, default: Callable[[object], str] | None = None) -> str:
     """Encode a step's result as text, so that keys keep their order. Lone surrogates are escaped."""
     return json.dumps(value, ensure_ascii=False, default=default).encode(errors="backslashreplace").decode()
-
-
-def _content_of(part: object) -> bytes:
-    """Return what a part of a prompt adds to its run's name. A URL's query is left out: it may be a signature."""
-    if isinstance(data := getattr(part, "data", None), bytes):
-        return data
-    text = part if isinstance(part, str) else str(getattr(part, "url", "")).partition("?")[0]
-    return text.encode(errors="backslashreplace")
 
 
 def _fail(summary: str, details: str) -> NoReturn:

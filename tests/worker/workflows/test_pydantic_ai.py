@@ -7,15 +7,15 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime
 from types import SimpleNamespace
 from typing import Annotated
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, make_transient_to_detached
 
-from recovery import App, Misconfigured, Permanent, Queue, current_steps
+from recovery import App, Misconfigured, Permanent, Queue, current_claim, current_steps
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from recovery.worker.workflows.rehearsal import rehearse
@@ -977,7 +977,56 @@ def test_11_35_an_agent_that_makes_progress_between_rejections_goes_on(shop, ai)
     assert (finished(shop, handler, max_attempts=2).result, ai.events) == ("Done.", ["mail"] * 4)
 
 
-@pytest.mark.parametrize("given_as", ["deps", "field", "nested", "history"])
+def passing(ai, name, given_as):
+    """Return the options of a run whose subject is not in its prompt."""
+    from tests.worker.workflows.replayed_agents import Row
+
+    def history(part):
+        return [ai.library.ModelRequest([part]), ai.library.ModelResponse([ai.library.TextPart("Hello.")])]
+
+    customer = Customer(name, client=object())
+    row = Row(id=ord(name[0]), text=os.urandom(4).hex())
+    make_transient_to_detached(row)
+    return {
+        "deps": {"deps": name},
+        "field": {"deps": customer},
+        "nested": {"deps": {"orders": [(Customer("shop", client=customer),)]}},
+        "row": {"deps": Customer("shop", client=row)},
+        "deps beside a history": {"deps": name, "message_history": history(ai.library.UserPromptPart("Hi."))},
+        "history": {"message_history": history(ai.library.UserPromptPart(f"I am {name}."))},
+        "system prompt": {"message_history": history(ai.library.SystemPromptPart(f"Serve {name}."))},
+        "instructions": {"instructions": f"Serve {name}."},
+        "named instructions": {"instructions": ai.library.InstructionPart(f"Serve {name}.", name="customer")},
+    }[given_as]
+
+
+@pytest.mark.parametrize(
+    "given_as",
+    [
+        "deps", "field", "nested", "row", "deps beside a history", "history", "system prompt", "instructions",
+        "named instructions",
+    ],
+)  # fmt: skip
+def test_11_35_a_wait_in_a_loop_never_gives_a_run_anothers_output(shop, ai, given_as):
+    agent = ai.agent()
+    customers = ["ada", "bob"]
+    offers = []
+
+    async def handler(_, task):
+        for name in list(customers):
+            await agent.run("Write the offer.", **passing(ai, name, given_as))
+            offers.append(name)
+            customers[:] = ["bob"]
+            await task.named(name).sleep(5)
+
+    task = finished(shop, handler)
+    assert (task.state, offers, "--keep-steps" in task.reason) == ("failed", ["ada"], True)
+    task = run_request(shop, app_of(handler), shop.retry(task.task_id, keep_steps=True).task_id)
+    assert (task.state, len(ai.events)) == ("done", 1)
+
+
+@only_sqlite
+@pytest.mark.parametrize("given_as", ["field", "row", "history", "instructions"])
 @pytest.mark.parametrize(
     ("first", "replay", "state"),
     [
@@ -990,56 +1039,71 @@ def test_11_35_an_agent_that_makes_progress_between_rejections_goes_on(shop, ai)
 def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as, first, replay, state):
     agent = ai.agent()
     customers = [first.split(), replay.split()]
-    app = App()
 
-    def options_for(name):
-        if given_as == "history":
-            request = ai.library.ModelRequest([ai.library.UserPromptPart(f"I am {name}.")])
-            return {"message_history": [request, ai.library.ModelResponse([ai.library.TextPart("Hello.")])]}
-        customer = Customer(name, client=object())
-        return {"deps": {"deps": name, "field": customer, "nested": Customer("shop", client=customer)}[given_as]}
-
-    @app.handler("offers")
     async def offers(_, task):
         for name in customers.pop(0):
-            await agent.run("Write the offer.", **options_for(name))
+            await agent.run("Write the offer.", **passing(ai, name, given_as))
         await task.named("pause").sleep(5)
 
-    task = run_request(shop, app, shop.send("offers", {}).task_id)
-    assert task.state == state
-    if state == "failed":
-        assert "deps or history differ" in task.reason
-        customers.append(replay.split())
-        assert run_request(shop, app, shop.retry(task.task_id, keep_steps=True).task_id).state == "done"
+    task = finished(shop, offers)
+    assert (task.state, "differs from its stored one" in str(task.reason)) == (state, state == "failed")
 
 
-def test_11_35_a_conversation_may_repeat_a_prompt_while_its_deps_vary(shop, ai, caplog):
-    agent = ai.agent()
-    times = [10, 20]
-    app = App()
+@only_sqlite
+def test_11_35_a_conversation_goes_on_although_clients_times_and_the_agents_own_instructions_vary(shop, ai, caplog):
+    from recovery.integrations.pydantic_ai import Durable
 
-    @app.handler("chats")
     async def chat(_, task):
-        deps = {"now": times.pop()}
+        release = os.urandom(4).hex()
+        agent = ai.library.Agent(ai.model(), name="support", instructions=release, capabilities=[Durable()])
+        agent.instructions(lambda: release)
+        agent.system_prompt(lambda: release)
+        deps = {"now": datetime.now(UTC), "session": Session(), "claim": current_claim(), "helper": agent}
+        deps["all"] = deps
         history = []
         for prompt in ("Hi", "yes", "yes"):
             history = (await agent.run(prompt, deps=deps, message_history=history)).all_messages()
-        await task.sleep(5)
+            await task.sleep(5)
 
-    assert run_request(shop, app, shop.send("chats", {}).task_id).state == "done"
-    assert not times
-    assert "cannot compare all of its deps" in caplog.text
+    assert (finished(shop, chat).state, len(ai.events), shop.overview().attention) == ("done", 3, ())
+    assert "Warning" not in caplog.text
 
 
-def test_11_35_the_deps_of_a_single_run_may_vary(shop, ai):
+@only_sqlite
+@pytest.mark.parametrize("kind", [Customer, SimpleNamespace])
+def test_11_35_runs_that_differ_only_in_objects_that_are_not_compared_get_a_warning(shop, ai, caplog, kind):
     agent = ai.agent()
-    balances = [10, 20]
-    app = App()
 
-    @app.handler("offers")
     async def offers(_, task):
-        await agent.run("Write the offer.", deps={"balance": balances.pop()})
+        for name in ("ada", "bob"):
+            await agent.run("Write the offer.", deps=kind(name=name, client=object()))
+
+    assert finished(shop, offers).state == "done"
+    assert ("could swap their outputs" in caplog.text) == (kind is SimpleNamespace)
+
+
+@only_sqlite
+def test_11_35_a_history_may_have_a_url_that_is_signed_anew(shop, ai):
+    agent = ai.agent()
+
+    async def chat(_, task):
+        first = await agent.run(["Look.", ai.library.ImageUrl(f"https://example.com/a.png?{os.urandom(4).hex()}")])
+        await agent.run("Go on.", message_history=first.all_messages())
         await task.sleep(5)
 
-    assert run_request(shop, app, shop.send("offers", {}).task_id).state == "done"
-    assert not balances
+    assert (finished(shop, chat).state, len(ai.events)) == ("done", 2)
+
+
+@only_sqlite
+def test_11_35_deps_may_change_while_no_call_of_the_run_is_stored(shop, ai):
+    def answer(prompt):
+        if len(ai.events) == 1:
+            raise ai.library.ModelHTTPError(429, "gpt")
+        return prompt
+
+    agent = answering(ai, answer)
+
+    async def handler(_, task):
+        return (await agent.run("Go.", deps={"balance": len(ai.events)})).output
+
+    assert (finished(shop, handler).result, shop.overview().attention) == ("Go.", ())

@@ -1,0 +1,90 @@
+"""Hashes what a caller passes to a run of a pydantic-ai agent, so that a replay can compare it (clause 11.35)."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from itertools import chain, islice
+from typing import Any, Final
+
+from pydantic_ai import InstructionPart, ModelMessage
+from pydantic_ai.messages import RunInstructionSource
+
+from recovery.model.encoding.canonical import content_hash
+from recovery.model.encoding.comparison import field_names, is_mapped
+from recovery.model.messages import Claim
+from recovery.model.workflows.once_arguments import HASHED_VALUES_MAX, hash_values
+
+CONVERSATION_PARTS: Final = ("user-prompt", "text", "tool-call", "tool-return")
+
+
+class RunInputs:
+    """The hashes of a run's `deps`, history and instructions. Create this before a tool can change them."""
+
+    def __init__(self, deps: object, history: Sequence[ModelMessage]) -> None:
+        self._deps = _hashed(deps)
+        self._messages = [_hashed(list(_said_in(message))) for message in history]
+        self._instructions: str | None = None
+
+    def notice_instructions(self, parts: Sequence[InstructionPart]) -> None:
+        """Record the texts that were passed to the run. A deploy may reword those of the agent itself."""
+        passed = (part for part in parts if part.id is None or isinstance(part.id.source, RunInstructionSource))
+        self._instructions = self._instructions or hash_values(part.content for part in passed if not part.dynamic)
+
+    def as_json(self, message_count: int | None = None) -> dict[str, Any]:
+        """Return the hashes to store with a step. `message_count` limits the history to its first messages."""
+        messages = self._messages[:message_count]
+        history = [len(messages), content_hash("".join(messages))[:8]]
+        return {"deps": self._deps, "message_history": history, "instructions": self._instructions}
+
+    def difference_from(self, stored: dict[str, Any]) -> str | None:
+        """Name an input that differs from the stored one. A history may have grown, as by the run's own messages."""
+        current = self.as_json(message_count=stored["message_history"][0])
+        return next((name for name in current if current[name] != stored[name]), None)
+
+
+def content_of(part: object) -> bytes:
+    """Return what identifies a part of a prompt. A URL's query is left out: it may be a signature."""
+    if isinstance(data := getattr(part, "data", None), bytes):
+        return data
+    text = part if isinstance(part, str) else str(getattr(part, "url", "")).partition("?")[0]
+    return text.encode(errors="backslashreplace")
+
+
+def _said_in(message: ModelMessage) -> Iterator[object]:
+    """Yield the contents of a message, without the system prompts that an agent writes anew in each replay."""
+    for part in message.parts:
+        if part.part_kind == "user-prompt" and not isinstance(part.content, str):
+            for item in part.content:
+                yield hashlib.sha256(content_of(item)).hexdigest(), getattr(item, "content", None)
+        elif part.part_kind in CONVERSATION_PARTS or message.run_id is None:
+            yield getattr(part, "args" if part.part_kind == "tool-call" else "content", None)
+
+
+def _hashed(value: object) -> str:
+    return hash_values(islice(_values_in(value), HASHED_VALUES_MAX))
+
+
+def _values_in(value: object) -> Iterator[object]:
+    """Yield a value's members one by one, so that a client among them does not keep the others from the hash."""
+    parts = [value]
+    seen = set()
+    for part in parts:  # The list grows during the loop.
+        if (members := _members_of(part)) is not None:
+            yield len(members)
+            parts += () if id(part) in seen else members
+            seen.add(id(part))
+        elif not isinstance(part, datetime):  # It is usually the current time.
+            yield part
+
+
+def _members_of(part: object) -> list[object] | None:
+    """List a container's items or a model's public fields. Return None for what `hash_values` must get as a whole."""
+    if isinstance(part, dict):
+        return list(chain.from_iterable(sorted(part.items(), key=lambda item: str(item[0]))))
+    if isinstance(part, list | tuple):
+        return list(part)
+    if type(part) is Claim or is_mapped(type(part)) or (names := field_names(part)) is None:
+        return None
+    return [getattr(part, name, None) for name in names if not name.startswith("_")]
