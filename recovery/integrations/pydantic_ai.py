@@ -52,9 +52,9 @@ NOT_MARKED: Final = (
     "A tool tried to take a step, but is a step itself. Make it async, and mark it with metadata=TAKES_STEPS from "
     "recovery.integrations.pydantic_ai. If it belongs to an agent that another tool runs, mark that tool too."
 )
-NO_PRICE: Final = (
-    "The price of the model {model!r} is not known, so budgets do not count its calls. Update genai-prices, or limit "
-    "the run with pydantic-ai's usage_limits."
+NO_PRICE: Final = "The price of a call to the model {model!r} is not known, so a budget cannot stop the agent"
+PRICE_REMEDY: Final = (
+    "Update genai-prices and retry. Or send a new task without a budget, and limit the run with usage_limits."
 )
 OTHER_PROMPT: Final = "The agent's prompt differs from that of its stored run"
 PROMPT_REMEDY: Final = (
@@ -628,13 +628,14 @@ def _tool_config(_operation_id: DurableOperationId, tool: Any, _name: str) -> ob
 
 
 def _with_cost(result: Any) -> Any:
-    """Report what a model call has cost, and return its result."""
+    """Report what a model call has cost, and return its result. Fail the task if its budget cannot count the call."""
     response = durable_exec.JSON_CODEC.load(ModelResponse, result.get("response", result))
     try:
-        _report(response.usage.cost or response.cost().total_price)
+        _report(response.cost().total_price if response.usage.cost is None else response.usage.cost)
     except (LookupError, ValueError):  # The second means that the response has no usage, or names no model.
-        if (claim := handlers.current_claim()) is not None and claim.budget_usd is not None:
-            warn_once(NO_PRICE.format(model=response.model_name))
+        is_free = response.provider_name == "test"  # pydantic-ai's TestModel.
+        if (claim := handlers.current_claim()) is not None and claim.budget_usd is not None and not is_free:
+            _fail(NO_PRICE.format(model=response.model_name), PRICE_REMEDY)
     return result
 
 

@@ -81,6 +81,19 @@ def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
 
 @pytest.mark.release(part="agents")
 @on_sqlite
+@pytest.mark.parametrize("budget", [(), ("--budget-usd", "1")])
+def test_16_3_a_budget_refuses_another_turn_after_an_answer_without_a_cost(command, bill, budget):
+    without_costs = {"ONLY_TOTALS": "1", "NO_COSTS": "1", "CLAUDE_CONFIG_DIR": str(command.folder)}
+    command.run("send", "--as", "me", "--id", "a", "--max-attempts", "1", *budget, "1 answer")
+    command.run(*WORK, "--check", "false", **without_costs)
+    command.run("retry", "a")
+    command.run(*WORK, "--check", "false", **without_costs)
+    task = story(command, story(command, "a").task.retried_as).task
+    assert ("reports no cost, so a budget of $1.00" in task.reason) == bool(budget)
+
+
+@pytest.mark.release(part="agents")
+@on_sqlite
 def test_the_metrics_count_a_run_once_though_the_next_attempt_meets_it(command, bill):
     port = free_port()
     command.run("send", "--as", "me", "--max-attempts", "2", "1 fail")

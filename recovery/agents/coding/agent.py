@@ -276,6 +276,8 @@ class AgentHandler:
             if (finished := self._take_over(claim, conversation, spending, earlier)) is not None:
                 return finished, earlier
             session = None if (earlier / WORK_LOST).exists() else _session_of(self._read(earlier), earlier)
+        if earlier is not None:
+            spending.refuse_after_uncounted(earlier)
         if session and self._needs_new_session(conversation, session):
             handlers.log(NEW_SESSION)
             session = None

@@ -55,13 +55,21 @@ class Spending:
             total = saved
         usd = _run_cost(report, total, before)
         with suppress(OSError):
-            write_json(run / SETTLED, {"usd": usd})
+            write_json(run / SETTLED, {"usd": usd, "has_answer": report.answer is not None})
         if session is not None and total:
             self._conversation.record(session, total)
         if usd is None and self._claim.budget_usd is not None:
             warning = "Warning: Task %s has a budget, but this run cannot be counted against it: %s reported no cost."
             logger.warning(warning, short_id(self._claim.task_id), self._name)
         return self._report(run, usd, is_new=True)
+
+    def refuse_after_uncounted(self, earlier_run: Path) -> None:
+        """Raise Failed if the task has a budget, and the agent's last answer came without its usual cost."""
+        with suppress(OSError, ValueError, LookupError):
+            settled = json.loads(read_stream(earlier_run / SETTLED))
+            is_uncounted = self._profile.reports_cost and settled["has_answer"] and settled["usd"] is None
+            if is_uncounted and self._claim.budget_usd is not None:
+                raise _uncounted_error(self._name, self._claim.budget_usd)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:
         """Return the agent's arguments, with the remaining budget added as a spending limit if the agent supports one.
@@ -117,11 +125,15 @@ def refuse_uncounted_budget(queue: Queue, claim: Claim, agent: str) -> None:
     while task is not None and task.retry_of is not None:
         task = queue.task(task.retry_of)
     if task is not None and task.parent is None:
-        raise Failed(
-            f"{agent} reports no cost, so a budget of {dollars(claim.budget_usd)} cannot stop it. Send a new task "
-            "without a budget, or to another agent. To limit this one, start its worker with --timeout.",
-            retryable=False,
-        )
+        raise _uncounted_error(agent, claim.budget_usd)
+
+
+def _uncounted_error(agent: str, budget_usd: float) -> Failed:
+    return Failed(
+        f"{agent} reports no cost, so a budget of {dollars(budget_usd)} cannot stop it. Send a new task without a "
+        "budget, or to another agent. To limit this one, start its worker with --timeout.",
+        retryable=False,
+    )
 
 
 def _run_cost(report: Report, total: float | None, before: float) -> float | None:

@@ -188,18 +188,34 @@ def test_11_35_a_budget_stops_the_agent_and_a_larger_one_continues_it(shop, ai, 
     assert (retry.result, ai.events.count("mail"), len(ai.events), "price" in caplog.text) == ("Done.", 4, 9, False)
 
 
-@only_sqlite
 @pytest.mark.parametrize("budget", [None, 1])
-def test_11_35_a_model_without_a_price_gets_a_warning_if_there_is_a_budget(shop, ai, caplog, budget):
+def test_11_35_a_budget_is_refused_for_a_model_without_a_price(shop, ai, budget):
     from recovery.integrations.pydantic_ai import Durable
 
-    agent = ai.library.Agent(ai.model(name="home-made"), name="support", capabilities=[Durable()])
+    model = ai.model(("mail", {}), name="home-made")
+    agent = with_tools(ai, ai.library.Agent(model, name="support", capabilities=[Durable()]))
+
+    async def handler(_, task):
+        with suppress(Exception):
+            return (await agent.run("Go.")).output
+
+    task = finished(shop, handler, budget_usd=budget)
+    if budget is None:
+        assert task.result == "Done."
+    else:
+        assert (task.state, "'home-made' is not known" in task.reason, ai.events) == ("failed", True, ["turn 0"])
+
+
+@only_sqlite
+def test_11_35_the_test_model_works_under_a_budget(shop, ai):
+    from recovery.integrations.pydantic_ai import Durable
+
+    agent = ai.library.Agent("test", name="support", capabilities=[Durable()])
 
     async def handler(_, task):
         return (await agent.run("Go.")).output
 
-    assert finished(shop, handler, budget_usd=budget).result == "Done."
-    assert ("'home-made' is not known" in caplog.text) == bool(budget)
+    assert finished(shop, handler, budget_usd=1).state == "done"
 
 
 @only_sqlite
