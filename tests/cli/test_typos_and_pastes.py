@@ -30,15 +30,14 @@ def test_draining_an_unknown_queue_warns(command):
     assert "'default'" not in ran.err
 
 
-def test_output_that_is_not_utf_8_is_stored_with_a_warning(command, caplog, monkeypatch):
+def test_output_that_is_not_utf_8_is_stored_as_bytes(command, monkeypatch):
     """A replacement character that the program itself prints is valid."""
     monkeypatch.setenv("XDG_DATA_HOME", str(command.folder))
     with Queue.open(command.url, principal="me") as queue:
-        for output, warns in ((r"Gr\357\277\275n", False), (r"Gr\374n", True)):
+        for output, result in ((r"Gr\357\277\275n", "Gr\ufffdn"), (r"Gr\374n\n", {"recovery:bytes": "R3L8bgo="})):
             task_id = queue.send("default", {}).task_id
             Worker(queue, CommandHandler(queue, ["printf", output])).run(once=True)
-            assert queue.task(task_id).result == "Gr\ufffdn"
-            assert ("not valid UTF-8" in caplog.text) == warns
+            assert queue.task(task_id).result == result
 
 
 @pytest.mark.slow
