@@ -227,6 +227,23 @@ def test_15_22_an_import_from_the_worktree_of_another_task_costs_no_attempt(repo
 
 @on_sqlite
 @pytest.mark.release(part="agents")
+@pytest.mark.parametrize(("origin", "state"), [("shop", "pending"), ("library", "done")])
+def test_15_22_an_earlier_installation_from_the_users_checkout_pauses_the_queue(repo, origin, state):
+    python, link = install_cart(repo)
+    link.rename(link.with_suffix(".py")).write_text("TOTAL = 5\n")
+    (record := link.with_name("cart-1.dist-info")).mkdir()
+    (record / "RECORD").write_text("cart.py,,\n")
+    (record / "direct_url.json").write_text(f'{{"dir_info": {{}}, "url": "{(repo.home / origin).as_uri()}"}}')
+    task = repo.task("echo broken > src/cart.py", check=f"{python} -c 'import cart'")
+    assert task.state == state
+    if state == "pending":
+        assert (task.attempts, "cart.py instead of the commit" in task.last_error) == (0, True)
+        repo.work(check=f"cp README {link.with_suffix('.py')} && {python} -c 'import cart'")
+        assert "the check has failed" in repo.queue.task(task.task_id).last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
 def test_15_22_a_module_with_only_the_same_name_gets_a_warning(repo):
     python, link = install_cart(repo)
     link.rename(link.with_suffix(".py")).write_text("")
@@ -321,7 +338,14 @@ def test_15_18_a_pipeline_is_refused_if_no_shell_has_pipefail(repo, monkeypatch)
         ("false && true\ntrue", False),
         ("! true\ntrue", False),
         ("for word in a; do\n  false\n  true\ndone", False),
-        ("false; true", True),
+        ("false; true", False),
+        ("false && true; true", False),
+        ("true\n! true; true", False),
+        ("false || true; [ -f .env ] && . ./.env; true;", True),
+        ("true; [ -f .env ] && . ./.env  # a; b", False),
+        ("find README -exec test -f {} \\; -print; test 'a; b' = a\\;\\ b  # ; false", True),
+        ("cat > made <<END; true\na; b\nEND\ngrep -qx 'a; b' made", True),
+        ("case a in a) true;; esac; if false; then false; fi; true & wait", True),
         ("[ -f .env ] && . ./.env\ntrue", True),
         ('test -n "a && b" && ! [ -d . ] && {\n  false\n}\ntrue', True),
         ("[ -d . ] && false && true\ntrue", False),
@@ -919,21 +943,26 @@ def test_15_21_the_agent_has_to_end_a_bisection(repo):
 
 
 @on_sqlite
-def test_15_23_the_worker_warns_of_settings_and_folders_that_a_worktree_ignores(repo, caplog):
-    def warnings(folder):
+def test_15_23_the_worker_refuses_settings_that_a_worktree_would_ignore(repo, caplog):
+    def start(folder):
         caplog.clear()
         AgentHandler(repo.queue, "claude", repository=str(folder))
         return caplog.text
 
+    for name in (".codex/config.toml", ".claude/settings.local.json", "web/.claude/settings.json"):
+        (repo.folder / name).parent.mkdir(parents=True)
+        (repo.folder / name).touch()
+    assert not start(repo.folder)
     settings = repo.folder / ".claude/settings.json"
-    settings.parent.mkdir()
-    settings.write_text("{}")
-    assert "settings.json is not committed" in warnings(repo.folder)
-    repo.commit(repo.folder)
-    assert not warnings(repo.folder)
-    assert "in the repository root" in warnings(settings.parent)
-    settings.write_text('{"permissions": {}}')
-    assert "settings.json is not committed" in warnings(repo.folder)
+    for text in ("{}", '{"permissions": {}}'):
+        settings.write_text(text)
+        with pytest.raises(Misconfigured, match=r"settings\.json is not committed"):
+            start(repo.folder)
+        repo.commit(repo.folder)
+        assert not start(repo.folder)
+    assert "in the repository root" in start(settings.parent)
+    with pytest.raises(Misconfigured, match=r"web/\.claude/settings\.json would not apply"):
+        start(repo.folder / "web")
 
 
 @on_sqlite

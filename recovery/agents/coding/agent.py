@@ -26,13 +26,13 @@ from recovery.agents.coding.mentions import escape_mentions
 from recovery.agents.coding.places import (
     NAME,
     Worktree,
+    check_agent_settings,
     checked_repository,
     commit_message,
     lock_of,
     locked,
     reserved,
     subject_of,
-    warn_of_ignored_setup,
 )
 from recovery.agents.coding.profiles import PROFILES, Profile, Report, events
 from recovery.agents.coding.steps import AgentSteps
@@ -138,7 +138,7 @@ class AgentHandler:
         self._repository: Path | None = None
         if repository is not None:
             self._repository = checked_repository(repository)
-            warn_of_ignored_setup(self._repository, repository)
+            check_agent_settings(self._repository, Path(repository), self._name)
 
     def _check_tools(self, purpose: str) -> None:
         principal = self._queue.settings.principal

@@ -10,10 +10,12 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from importlib import metadata
 from pathlib import Path, PurePath
 from typing import Final
+from urllib.parse import unquote
 
 from recovery.agents.coding.checkouts import Checkout
 from recovery.agents.coding.git import git_records, git_succeeds
@@ -57,31 +59,44 @@ class ImportWatch:
     def from_other_copies(self, changed_files: Sequence[str]) -> dict[str, bool]:
         """Return `{path: whether the task is at fault}` for the project's files that came from another working copy.
 
-        The task is at fault if the file is in its own worktree, or if it has deleted the file from the commit.
+        That includes files that were installed from there before the check. The task is at fault if the working copy
+        is its own worktree, or if it has deleted the file from the commit.
         """
         deleted = set(map(PurePath, changed_files)) - self._files
         compiled = (file.relative_to(self._bytecode) for file in self._bytecode.rglob("*.pyc"))
         files = [Path("/", file.parent, f"{file.name.partition('.')[0]}.py") for file in compiled]
-        home = self._checkout.home
         misplaced = {}
         for file in map(Path.resolve, [*files, *self._observed()]):
-            tops = {self._repository, self._checkout.worktree}
-            # Other tasks' worktrees and checkouts are as deep in the data folder as this checkout.
-            tops |= {top for top in file.parents if top.parent.parent == home.parent and top.parent != home}
-            for top in tops:
-                if file.is_relative_to(top) and (name := file.relative_to(top)) in self._project_files:
+            for top in self._working_copies_with(file):
+                if (name := file.relative_to(top)) in self._project_files:
                     misplaced[one_line(str(file))] = top == self._checkout.worktree or name in deleted
+        for file, _ in self._same_names():
+            for origin in _origins_of(file):
+                for top in self._working_copies_with(origin):
+                    misplaced[one_line(str(file))] = top == self._checkout.worktree
         return misplaced
 
     def warning(self) -> str | None:
         """Return a warning if `--check` imported a module that only has the name of one of the project's, or None."""
+        for file, name in self._same_names():
+            path = str(file).removeprefix(f"{self._checkout.folder}/")
+            return f"The check has imported {name} from {path}, and not from the commit. {REMEDY}"
+        return None
+
+    def _working_copies_with(self, path: Path) -> list[Path]:
+        """Return the working copies that contain a path, other than the checkout of this check."""
+        home = self._checkout.home
+        # Other tasks' worktrees and checkouts are as deep in the data folder as this checkout.
+        others = (top for top in (path, *path.parents) if top.parent.parent == home.parent and top.parent != home)
+        return [top for top in (self._repository, *others, self._checkout.worktree) if path.is_relative_to(top)]
+
+    def _same_names(self) -> Iterator[tuple[Path, str]]:
+        """Yield the file and the name of each import that has the name of a project's module, but another source."""
         names = _module_names(self._files)
         for file, name in self._observed().items():
             with suppress(OSError):  # A temporary environment may be gone.
                 if name in names and not self._is_from_commit(file.resolve()):
-                    path = str(file).removeprefix(f"{self._checkout.folder}/")
-                    return f"The check has imported {name} from {path}, and not from the commit. {REMEDY}"
-        return None
+                    yield file, name
 
     def _observed(self) -> dict[Path, str]:
         """Return `{file: module name}` for the imports that the observer has recorded."""
@@ -97,6 +112,15 @@ class ImportWatch:
         if "site-packages" not in file.parts:
             return file.is_relative_to(self._checkout.folder)
         return file.stat().st_ctime > self._observer.stat().st_ctime
+
+
+def _origins_of(file: Path) -> Iterator[Path]:
+    """Yield the local folder or archive from which a file was installed, if its installer has recorded one."""
+    for package in metadata.distributions(path=[str(each) for each in file.parents if each.name == "site-packages"]):
+        with suppress(ValueError, LookupError):
+            url = json.loads(package.read_text("direct_url.json") or "")["url"]
+            if url.startswith("file://") and any(each.locate() == file for each in package.files or ()):
+                yield Path(unquote(url.removeprefix("file://"))).resolve()
 
 
 def _python_files(top: Path) -> set[PurePath]:

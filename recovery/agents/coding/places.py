@@ -493,19 +493,21 @@ def checked_repository(path: str) -> Path:
         raise Misconfigured(f"{path} is not a git repository, or has no commits. Git says: {reason}") from error
 
 
-def warn_of_ignored_setup(repository: Path, named_folder: str) -> None:
-    """Warn about agent settings that do not apply in a worktree: those in a subfolder, and uncommitted ones."""
-    if not repository.samefile(named_folder):
-        logger.warning(
-            "Warning: The agent and the check run in the repository root, so the agent's settings in %s do not apply. "
-            "To check that folder, begin the check with `cd`.",
-            git(Path(named_folder), "rev-parse", "--show-prefix"),
-        )
+def check_agent_settings(repository: Path, named_folder: Path, program: str) -> None:
+    """Raise Misconfigured for settings that an agent would lack in a worktree: uncommitted ones, or a subfolder's."""
+    subfolder = git(named_folder, "rev-parse", "--show-prefix")
     status = ("--no-optional-locks", "status", "--porcelain", "--ignored", "--untracked-files=all", "--")
-    for name in AGENT_SETTINGS:
+    # Another program may be an adapter for either agent, or read its settings.
+    for name in [name for name in AGENT_SETTINGS if name.startswith(f".{program}/")] or AGENT_SETTINGS:
         if (repository / name).exists() and git(repository, *status, name):
-            logger.warning(
-                "Warning: The current %s is not committed, so its permissions and sandbox do not apply in a worktree. "
-                "Commit it, or pass the settings after `--`.",
-                name,
+            raise Misconfigured(
+                f"The current {name} is not committed, so its permissions and sandbox would not apply in a worktree. "
+                "Commit it, or move its contents into your personal settings."
             )
+        if subfolder and (named_folder / name).exists():
+            raise Misconfigured(
+                f"The agent runs in the repository root, so {subfolder}{name} would not apply. Commit those settings "
+                "in the root, and give --worktree that folder."
+            )
+    if subfolder:
+        logger.warning("Warning: The agent and the check run in the repository root, and not in %s", subfolder)
