@@ -1,9 +1,9 @@
-"""Hashes what a caller passes to a run of a pydantic-ai agent, so that a replay can compare it (clause 11.35)."""
+"""What a caller passes to a run of a pydantic-ai agent, as a replay compares and restores it (clause 11.35)."""
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
 from itertools import chain, islice
 from typing import Any, Final
@@ -42,6 +42,31 @@ class RunInputs:
         """Name an input that differs from the stored one. A history may have grown, as by the run's own messages."""
         current = self.as_json(message_count=stored["message_history"][0])
         return next((name for name in current if current[name] != stored[name]), None)
+
+
+class DepsAttributes:
+    """An agent's `deps` as the inputs of a step, so that what the step changes in them is stored (clause 11.37)."""
+
+    def __init__(self, deps: object) -> None:
+        self._deps = deps
+        public_names = [name for name in getattr(deps, "__dict__", ()) if not name.startswith("_")]
+        names = [] if is_mapped(type(deps)) else field_names(deps) or public_names  # A row's changes are its session's.
+        # Each attribute is an input of its own, so that the others, such as the time, may differ in a replay.
+        self._attributes = {name: {name: getattr(deps, name, None)} for name in names}
+        self.inputs: dict[str, object] = {f"deps.{name}": holder for name, holder in self._attributes.items()}
+        if isinstance(deps, Collection) or not self._attributes:
+            self.inputs["deps"] = deps
+
+    def read(self) -> None:
+        """After the step's function, copy the attributes that it has assigned into the inputs."""
+        for name, holder in self._attributes.items():
+            holder[name] = getattr(self._deps, name, None)
+
+    def write(self) -> None:
+        """After a replayed step, assign the attributes that were restored in the inputs."""
+        for name, holder in self._attributes.items():
+            if holder[name] is not getattr(self._deps, name, None):
+                setattr(self._deps, name, holder[name])
 
 
 def content_of(part: object) -> bytes:

@@ -17,7 +17,6 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.encoding.comparison import is_mapped
 from recovery.model.workflows.input_changes import Snapshot
 from recovery.model.workflows.once_arguments import closure_hash_in, has_terms
 from recovery.model.workflows.stored_steps import KEEP_IF_SAME, StoredSteps
@@ -39,7 +38,7 @@ try:
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
 
-    from recovery.integrations.agent_inputs import RunInputs, content_of
+    from recovery.integrations.agent_inputs import DepsAttributes, RunInputs, content_of
     from recovery.integrations.agent_verdicts import REJECTIONS, Verdict
 except ImportError as error:
     raise ImportError("Durable needs pydantic-ai 2.85 or later: pip install -U pydantic-ai-slim") from error
@@ -184,11 +183,12 @@ class _AgentRun:
         if is_tool_call and not is_stored and self._has_later_turns():  # The model was told that it did not run.
             _fail(TOOL_CHANGED, TOOL_REMEDY.format(name=step_name))
         errors: list[ModelAPIError] = []
+        deps = DepsAttributes(self.context.deps if is_tool_call else None)
 
         async def agent_step(_name: str) -> str | handlers.Unstored:
             handlers.inside_step.set(NOT_MARKED)
             if is_tool_call:
-                return _as_text(await self._call_tool(body))
+                return _as_text(await self._call_tool(body, deps))
             if not is_model_call:
                 return _as_text(await _with_cost_of_helpers(body, self))
             try:
@@ -198,7 +198,10 @@ class _AgentRun:
                 return handlers.Unstored()
 
         label = f"the tool {self.tool_name!r}" if is_tool_call else f"the agent's {step_name.rpartition(': ')[2]}"
-        text = await handlers.current_steps().named(step_name)._labelled(label).once(agent_step, step_name)
+        steps = handlers.current_steps().named(step_name)._labelled(label, deps.inputs)
+        text = await steps.once(agent_step, step_name)
+        if is_stored:
+            deps.write()
         self.has_unstored_error = bool(errors)
         if errors:
             self.turn -= 1
@@ -212,13 +215,11 @@ class _AgentRun:
                 self.context.usage.incr(durable_exec.JSON_CODEC.load(RunUsage, facts["usage"]))
         return result
 
-    async def _call_tool(self, body: Callable[[], Awaitable[Any]]) -> object:
+    async def _call_tool(self, body: Callable[[], Awaitable[Any]], deps: DepsAttributes) -> object:
         """Return a tool's result, with what other agents have added to the run's usage meanwhile."""
         usage = deepcopy(self.context.usage)
-        deps_have_changed = _watch(self.context.deps)
         result = await _with_cost_of_helpers(body, self)
-        if deps_have_changed():
-            handlers.current_steps()._run.replay.notice_lost_changes()
+        deps.read()
         if self.context.usage == usage:
             return _with_facts(result)
         return _with_facts(result, usage=durable_exec.JSON_CODEC.dump(RunUsage, self.context.usage - usage))
@@ -275,14 +276,16 @@ class _AgentRun:
         if _stored_steps().number_of(name) is not None:
             return self._repeat(verdict, await _stored_verdict(name))
         replay = steps._run.replay
-        deps_have_changed = _watch(self.context.deps)
+        deps = DepsAttributes(self.context.deps)
+        before = Snapshot(deps.inputs)
         with replay.writes.enclosing_step():
             await verdict.decide(validate)
+        deps.read()
         if not (self.is_replaying and _stored_steps().names_ahead()):
             stored = verdict.as_json()
             if len(_as_text(_as_text(stored)).encode()) > replay.settings.json_bytes_max:
                 stored = {}
-            is_lost = deps_have_changed() or not ("output" in stored or "retry" in stored)
+            is_lost = before.has_changed() or not ("output" in stored or "retry" in stored)
             await steps._record(partial(_mark, name), _as_text(stored), has_lost_changes=is_lost)
         elif verdict.rejection:
             self.notice_rejection()
@@ -516,24 +519,6 @@ def _fingerprints(parts: Sequence[object]) -> dict[str, str | None]:
     content = [(hashlib.sha256(content_of(part)).hexdigest(), getattr(part, "content", None)) for part in parts]
     files = [(getattr(part, "url", None), getattr(part, "file_id", None)) for part in parts]
     return {"content": content_hash(_as_text(content, str)), "files": content_hash(_as_text(files, str))}
-
-
-def _watch(deps: object) -> Callable[[], bool]:
-    """Return a function that tells whether an agent's `deps`, or any of their public attributes, have changed."""
-
-    def attributes() -> dict[str, object]:
-        own = {} if is_mapped(type(deps)) else getattr(deps, "__dict__", {})  # A row's changes are its session's.
-        return {name: value for name, value in own.items() if not name.startswith("_")}
-
-    watched = attributes()
-    snapshot = Snapshot({"deps": deps, "attributes": watched})
-
-    def has_changed() -> bool:
-        # An attribute that is new may be a cached property, so only those that existed are compared.
-        watched.update({name: value for name, value in attributes().items() if name in watched})
-        return snapshot.has_changed()
-
-    return has_changed
 
 
 def _with_facts(result: Any, **facts: object) -> object:

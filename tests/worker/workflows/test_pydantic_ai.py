@@ -951,9 +951,41 @@ def test_11_35_keep_steps_does_not_run_an_output_function_again(shop, ai):
     assert (task.result, len(mails)) == ("sent", 1)
 
 
+@dataclass(slots=True)
+class Findings:
+    sources: list
+    count: int
+    now: datetime
+
+
+@pytest.mark.parametrize("kind", [Findings, SimpleNamespace, dict])
+def test_11_35_a_replay_restores_what_tools_have_changed_in_deps(shop, ai, kind):
+    agent = with_tools(ai, ai.agent(("add", {}), ("add", {}), ("approve", {})))
+
+    @agent.tool
+    def add(context: ai.library.RunContext) -> str:
+        ai.events.append("add")
+        if kind is dict:
+            context.deps["sources"].append({"page": context.deps["count"]})
+            context.deps["count"] += 1
+        else:
+            context.deps.sources.append({"page": context.deps.count})
+            context.deps.count += 1
+        return "added"
+
+    async def handler(_, task):
+        deps = kind(sources=[], count=0, now=None if kind is dict else datetime.now(UTC))
+        await agent.run("Go.", deps=deps)
+        return [deps["sources"], deps["count"]] if kind is dict else [deps.sources, deps.count]
+
+    task = finished(shop, handler)
+    assert (task.result, ai.events.count("add")) == ([[{"page": 0}, {"page": 1}], 2], 2)
+
+
 @only_sqlite
 @pytest.mark.parametrize("is_attribute", [False, True])
-def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai, is_attribute):
+def test_11_35_a_retry_repeats_only_the_tool_whose_change_to_deps_was_lost(shop, ai, is_attribute):
+    """Neither a set nor a new secret is stored."""
     agent = with_tools(ai, ai.agent(("add", {}), ("mail", {}), ("approve", {})))
     faults = ["tea"]
 
@@ -961,13 +993,13 @@ def test_11_35_a_retry_repeats_only_the_tool_that_has_changed_deps(shop, ai, is_
     def add(context: ai.library.RunContext) -> str:
         ai.events.append("add")
         if is_attribute:
-            context.deps.items += len(faults)
+            context.deps.token += "".join(faults)
         else:
-            context.deps.extend(faults)
+            context.deps.update(faults)
         return "added"
 
     async def handler(_, task):
-        return (await agent.run("Go.", deps=SimpleNamespace(items=0) if is_attribute else [])).output
+        return (await agent.run("Go.", deps=SimpleNamespace(token="") if is_attribute else set())).output
 
     task = finished(shop, handler)
     assert ("the tool 'add', changed" in task.reason, shop.questions()) == (True, [])
