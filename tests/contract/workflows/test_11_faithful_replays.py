@@ -142,9 +142,28 @@ def test_11_25_one_order_never_gets_the_result_of_another(queue, form, remedy):
 
     task = run_to_end(queue, app_of(request=collect))
     assert (task.state, charged) == ("failed", [1])
-    assert "Name the step, or read the value with once" in short_error(task.reason)
+    assert "Name the step. For this request, see: recovery show" in short_error(task.reason)
     mended = app_of(request=lambda _, task: collect(_, task, remedy))
     assert (run_to_end(queue, mended, task.task_id, from_start=True).state, charged) == ("done", [1, 2, 3])
+
+
+def test_11_25_the_advice_for_other_arguments_rescues_a_request_that_began_before_the_step_was_named(queue):
+    orders = [{"id": 7, "state": "new"}]
+
+    def charge(number):
+        orders.append({"id": number, "state": "paid"})
+
+    def ship(task, steps):
+        order = orders[-1]
+        steps.once(lambda: charge(order["id"]))
+        task.sleep(60)
+        return "shipped"
+
+    task = run_to_end(queue, app_of(request=lambda _, task: ship(task, task)))
+    named = app_of(request=lambda _, task: ship(task, task.named("charge")))
+    task = run_to_end(queue, named, task.task_id)
+    assert (task.state, "retry with --keep-steps" in task.reason) == ("failed", True)
+    assert (run_to_end(queue, named, task.task_id, keep_steps=True).result, len(orders)) == ("shipped", 2)
 
 
 def test_11_25_what_was_captured_outside_the_run_is_not_compared(queue):
