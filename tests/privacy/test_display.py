@@ -57,6 +57,15 @@ def test_8_21_a_viewer_sees_no_secret_of_a_url(command, task_ids):
     assert "X-Amz-Signature=***" in shown[f"/tasks/{task_ids[0]}"]
 
 
+def test_8_21_wait_masks_the_url_in_a_reason_that_is_stored_whole(command):
+    with Queue.open(command.url, principal="shop") as queue:
+        task_id = queue.send("fetch", {}).task_id
+        queue.fail(queue.claim("worker", ["fetch"]), URL, retryable=False)
+        assert URL in queue.task(task_id).reason
+    error = command.run("wait", task_id).err
+    assert (MARK in error, "X-Amz-Signature=***" in error) == (False, True)
+
+
 @pytest.mark.slow
 def test_8_21_whoever_may_answer_sees_it_whole_and_data_stays_exact(command, task_ids):
     with ApiInThread(command.url) as api:
