@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.base import READ_COMMITTED
 from recovery.storage.callers.isolation import SEND_REMEDY, RefusedCall, require_read_committed
+from recovery.storage.callers.running_task import write_watcher
 from recovery.storage.callers.savepoints import Savepoints, running_functions
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.settings import Settings
@@ -60,7 +61,7 @@ class UnitRunner:
                 require_read_committed(self.runner.caller.level, _current_call())
             return work(self._unit(connection))
 
-        return self.runner.write(run, **options)
+        return self._reported(self.runner.write(run, **options))
 
     def write_at_once(self, work: Callable[[Unit], R | None]) -> R | None:
         """Try a write as one stored function in a caller's transaction. None means that nothing was changed."""
@@ -68,7 +69,13 @@ class UnitRunner:
         # A task function's session has to see each write, and its noted messages come first.
         if not isinstance(runner, Savepoints) or runner.connection in running_functions:
             return None
-        return runner.write_at_once(lambda connection: work(self._unit(connection)))
+        return self._reported(runner.write_at_once(lambda connection: work(self._unit(connection))))
+
+    def _reported(self, result: R) -> R:
+        """Tell the worker of a handler's write on a plain connection. A session's runner does that itself."""
+        if type(self.runner) is Savepoints and (watcher := write_watcher.get()) is not None:
+            watcher.after_write(self.runner.connection, result)
+        return result
 
     def combines_statements(self) -> bool:
         """Return whether this runs in a caller's transaction, in which `by_index` costs no round trip."""

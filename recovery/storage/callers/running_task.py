@@ -28,8 +28,8 @@ class WriteWatcher(Protocol):
     def before_send(self, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
         """Return the messages to store for these, which the running code is sending."""
 
-    def after_write(self, session: Session, result: object) -> None:
-        """Record that a writing call of the queue has returned in this session, which still has to commit."""
+    def after_write(self, bind: Session | Connection, result: object) -> None:
+        """Record that a writing call of the queue has returned in a transaction that its caller has to commit."""
 
 
 class NotedSends(Protocol):

@@ -20,10 +20,11 @@ from recovery.model.messages import Claim
 from recovery.model.workflows.steps import NewStep, StepNote
 
 if TYPE_CHECKING:
-    from sqlalchemy import Engine, PoolProxiedConnection
+    from sqlalchemy import Connection, Engine, PoolProxiedConnection
     from sqlalchemy.orm import Session, SessionTransaction
 
     from recovery.app.session_sends import TaskSession
+    from recovery.worker.sessions.connection_work import ConnectionWork
     from recovery.worker.sessions.guard import SessionGuard
     from recovery.worker.sessions.overwrites import Overwrites
     from recovery.worker.sessions.step_writes import StepWrites
@@ -183,12 +184,14 @@ class SessionUse:
     """The sessions in which the handler has begun a transaction, apart from the one that the worker commits."""
     uncommitted: dict[ref[SessionTransaction], str] | None = None
     """Describes the handler's work in each transaction or savepoint that it has neither committed nor rolled back."""
+    on_connections: dict[Connection, ConnectionWork] | None = None
+    """What the handler has stored through the queue on each plain connection, and has not committed or rolled back."""
     places: tuple[int, ...] = ()
     """The thread or asyncio task in which the handler has been called, as `current_place` identifies it."""
     may_hook_commit = False
     """Whether the attempt runs inside an `around` hook that could commit a session after the handler has returned."""
     connections: WeakSet[PoolProxiedConnection] | None = None
-    """The connections that the handler checked out of a pool. They are tracked only for handlers that take steps."""
+    """The connections that the handler checked out of a pool."""
 
     def ping_connections_of(self, engine: Engine, *, may_skip: bool) -> None:
         """Test each connection of this engine before its use. `may_skip` exempts one that has just committed a task."""
@@ -240,6 +243,7 @@ class SessionUse:
         """Forget the run that has had a conflict, except for the rows that the next one has to lock."""
         self.places = ()
         self.uncommitted = None
+        self.on_connections = None
         self.has_own_finish = False
 
     def notice_begin(self, session: Session) -> None:
@@ -251,6 +255,15 @@ class SessionUse:
         """Record that the handler has work in this transaction."""
         self.uncommitted = self.uncommitted or {}
         self.uncommitted[ref(transaction)] = work
+
+    def notice_work(self, work: ConnectionWork) -> None:
+        """Record that the handler has work on a plain connection."""
+        self.on_connections = self.on_connections or {}
+        self.on_connections[work.connection] = work
+
+    def forget_work(self, connection: Connection) -> None:
+        """Record that the work on a plain connection was committed, or was rolled back on purpose."""
+        (self.on_connections or {}).pop(connection, None)
 
     def notice_end(self, transaction: SessionTransaction) -> str:
         """Record that a transaction was committed, or was rolled back on purpose. Return what work it had."""

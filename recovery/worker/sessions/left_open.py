@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakSet, ref
 
@@ -20,6 +20,8 @@ from recovery.storage.callers.async_sessions import proxy_of
 from recovery.storage.callers.sqlalchemy_internals import OwnListener
 from recovery.storage.callers.write_patterns import has_changed_rows
 from recovery.worker.execution.attempt import Attempt
+from recovery.worker.sessions.async_closes import is_closed_by_error, watch_async_close
+from recovery.worker.sessions.connection_work import ConnectionWork
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
@@ -32,15 +34,21 @@ NOT_COMMITTED: Final = (
 
 @dataclass
 class _Use:
-    """An open transaction that a handler has begun in its own thread or asyncio task."""
+    """An open transaction that a handler has begun in its own thread, or in an asyncio task."""
 
     beginner: ref[Attempt]
     attempts: WeakSet[Attempt]
     """The running attempts that have used it."""
+    child: ref[asyncio.Task[Any]] | None
+    """The asyncio task that has last used it, unless that is a handler's own. It may commit for as long as it runs."""
     write_depth: float = math.inf
     """How many savepoints are around its outermost statement that has changed rows, if that is not rolled back."""
     write_checks: list[Callable[[], bool]] = field(default_factory=list)
     """Ask each of its databases whether it has written, which it has not with AUTOCOMMIT, for example."""
+
+    def has_running_child(self) -> bool:
+        task = None if self.child is None else self.child()
+        return task is not None and not task.done()
 
 
 _uses: Final[WeakKeyDictionary[SessionTransaction, _Use]] = WeakKeyDictionary()
@@ -48,6 +56,8 @@ _of_hooks: Final[WeakSet[SessionTransaction]] = WeakSet()
 """The transactions that `around` hooks have begun. How they end is their business."""
 _senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
 """The attempt that expects each transaction or savepoint to commit. It is global because any thread may commit."""
+_sessions: Final[WeakKeyDictionary[sa.Connection, ref[Session]]] = WeakKeyDictionary()
+"""The session that has opened each connection in an attempt."""
 
 
 def current_place() -> int:
@@ -70,8 +80,13 @@ def notice_begin(attempt: Attempt, transaction: SessionTransaction) -> None:
     """Record that a session has begun a transaction in an attempt's context."""
     if not attempt.session.places:
         _of_hooks.add(transaction)
-    elif current_place() in attempt.session.places:
-        _uses[transaction] = _Use(ref(attempt), WeakSet([attempt]))
+    elif (child := _child_task(attempt)) is not None or current_place() in attempt.session.places:
+        _uses[transaction] = _Use(ref(attempt), WeakSet([attempt]), child)
+
+
+def _child_task(attempt: Attempt) -> ref[asyncio.Task[Any]] | None:
+    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    return None if task is None or id(task) in attempt.session.places else ref(task)
 
 
 def notice_use(session: Session, *_: object) -> None:
@@ -82,7 +97,9 @@ def notice_use(session: Session, *_: object) -> None:
     attempt = handlers.current.get()
     if not isinstance(attempt, Attempt):  # Nobody can tell when this code is done with it.
         _uses.pop(transaction, None)
-    elif attempt not in use.attempts and attempt.ending is None:
+        return
+    use.child = _child_task(attempt)
+    if attempt not in use.attempts and attempt.ending is None:
         use.attempts.add(attempt)
         attempt.session.notice_begin(session)
 
@@ -92,6 +109,21 @@ def expect_commit(attempt: Attempt, session: Session) -> None:
     is_exempt = session.get_transaction() in _of_hooks or _is_bound_to_connection(session)
     if (transaction := _innermost(session)) is not None and not is_exempt:
         _expect(attempt, transaction, "a send or another call through on(session)")
+        watch_async_close(session)
+
+
+def expect_commit_on(attempt: Attempt, connection: sa.Connection) -> None:
+    """Like `expect_commit`, for a connection."""
+    if (reference := _sessions.get(connection)) is not None and (session := reference()) is not None:
+        expect_commit(attempt, session)
+        return
+    use = attempt.session
+    earlier = (use.on_connections or {}).get(connection)
+    if earlier is None or not earlier.is_open():
+        is_handlers = current_place() in use.places and connection.connection in (use.connections or ())
+        use.notice_work(
+            ConnectionWork(connection, is_handlers=is_handlers, forget=partial(use.forget_work, connection))
+        )
 
 
 def _expect(attempt: Attempt, transaction: SessionTransaction, work: str) -> None:
@@ -100,8 +132,10 @@ def _expect(attempt: Attempt, transaction: SessionTransaction, work: str) -> Non
 
 
 def _on_connection(session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
-    use = _uses.get(transaction)
-    if use is None or connection.dialect.name not in NAMES or _is_bound_to_connection(session):
+    if handlers.current.get() is None or _is_bound_to_connection(session):
+        return
+    _sessions[connection] = ref(session)
+    if (use := _uses.get(transaction)) is None or connection.dialect.name not in NAMES:
         return
     sa.event.listen(connection, "after_cursor_execute", OwnListener(_after_statement, ref(session)))
     with suppress(AttributeError):  # The queue may not know the driver.
@@ -134,7 +168,7 @@ def _on_rollback(session: Session) -> None:
 
 def _on_end(_session: Session, transaction: SessionTransaction) -> None:
     _uses.pop(transaction, None)
-    if sys.exception() is not None:  # The handler sees this exception, and so knows that nothing was committed.
+    if is_closed_by_error(transaction):
         _excuse(transaction)
 
 
@@ -180,7 +214,8 @@ def _open_uses(attempt: Attempt) -> dict[Session, _Use]:
     while True:
         with suppress(RuntimeError):  # Another thread of the handler has changed the set.
             transactions = filter(None, (session.get_transaction() for session in attempt.session.begun or ()))
-            return {each.session: use for each in transactions if (use := _uses.get(each)) is not None}
+            uses = {each.session: use for each in transactions if (use := _uses.get(each)) is not None}
+            return {session: use for session, use in uses.items() if not use.has_running_child()}
 
 
 def own_sessions(attempt: Attempt) -> list[Session]:
@@ -209,6 +244,12 @@ def check_committed(attempt: Attempt) -> None:
         transaction = reference()
         if transaction is None or not transaction.is_active or transaction.session in own:
             raise handlers.Failed(NOT_COMMITTED.format(work=work), retryable=False)
+    if any(map(ConnectionWork.is_lost, _connection_work(attempt))):
+        raise handlers.Failed(NOT_COMMITTED.format(work="a send or another call on a Connection"), retryable=False)
+
+
+def _connection_work(attempt: Attempt) -> list[ConnectionWork]:
+    return list(dict(attempt.session.on_connections or {}).values())
 
 
 def leave_sessions(attempt: Attempt) -> list[Session]:
@@ -217,6 +258,21 @@ def leave_sessions(attempt: Attempt) -> list[Session]:
     for use in uses.values():
         use.attempts.discard(attempt)
     return [session for session, use in uses.items() if not (use.attempts or _is_bound_to_connection(session))]
+
+
+def open_connections(attempt: Attempt) -> list[sa.Connection]:
+    """Return the handler's own connections on which the queue's calls still hold their locks."""
+    return [work.connection for work in _connection_work(attempt) if work.is_handlers and work.is_open()]
+
+
+async def close_all(connections: Collection[sa.Connection]) -> None:
+    """Close connections, which rolls them back. This suspends only for the connection behind an `AsyncConnection`."""
+    for connection in connections:
+        with suppress(sa.exc.SQLAlchemyError):  # It may be lost.
+            if connection.dialect.is_async:
+                await sa.util.greenlet_spawn(connection.close)
+            else:
+                connection.close()
 
 
 def roll_back(session: Session) -> None:

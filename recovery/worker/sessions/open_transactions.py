@@ -20,6 +20,7 @@ from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
 from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
+from recovery.storage.callers.savepoints import running_functions
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
 from recovery.worker.sessions import left_open
@@ -126,19 +127,23 @@ class OwnWrites:
         sends = attempt.sends if isinstance(attempt, Attempt) else None
         return messages if sends is None else [sends.to_store(message) for message in messages]
 
-    def after_write(self, session: Session, result: object) -> None:
-        """Expect a session to commit if the handler has stored something in it through the queue."""
+    def after_write(self, bind: Session | sa.Connection, result: object) -> None:
+        """Expect a session or a connection to commit if the handler has stored something on it through the queue."""
         attempt = handlers.current.get()
         if not isinstance(attempt, Attempt):
             return
-        watch_sessions()  # The handler may have been the first to import the ORM.
-        left_open.notice_use(session)
-        guard = attempt.session.guard
         # A call that has found a duplicate, or nothing to cancel or claim, has stored nothing.
         answers = result if isinstance(result, list) else [result]
         has_stored = any(answer and not getattr(answer, "duplicate", False) for answer in answers)
-        if has_stored and (guard is None or session not in guard.sessions()):
-            left_open.expect_commit(attempt, session)
+        if isinstance(bind, sa.Connection):
+            if has_stored and bind not in running_functions:
+                left_open.expect_commit_on(attempt, bind)
+            return
+        watch_sessions()  # The handler may have been the first to import the ORM.
+        left_open.notice_use(bind)
+        guard = attempt.session.guard
+        if has_stored and (guard is None or bind not in guard.sessions()):
+            left_open.expect_commit(attempt, bind)
 
 
 def _on_flush(session: Session, _context: object) -> None:
@@ -160,7 +165,7 @@ def watch_connections() -> None:
 
 
 def _on_checkout(_driver: object, _record: object, connection: sa.PoolProxiedConnection) -> None:
-    if isinstance(attempt := handlers.current.get(), Attempt) and attempt.callee.takes_steps:
+    if isinstance(attempt := handlers.current.get(), Attempt):
         attempt.session.notice_checkout(connection)
 
 

@@ -133,8 +133,8 @@ def test_4_12_a_handler_finishes_its_own_task(queue, engine):
 
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_4_25_a_handlers_finish_is_not_committed(queue, engine, caplog, commits, is_async):
-    """The worker ends the task all the same, and warns of that task alone."""
+def test_4_25_a_handlers_finish_is_not_committed(queue, engine, commits, is_async):
+    """After a rollback, the task ends as if the handler had not called `finish`."""
     fill(queue, 2)
 
     def handler(payload, claim):
@@ -149,8 +149,7 @@ def test_4_25_a_handlers_finish_is_not_committed(queue, engine, caplog, commits,
 
     assert drain(queue, async_handler if is_async else handler, slots=2) == {"m-0": "done", "m-1": "done"}
     first = queue.tasks(newest=False)[0]
-    warned = [first.task_id[:12] in text for text in caplog.messages if "did not commit" in text]
-    assert (first.result, warned) == (("mine", []) if commits else ("returned", [True]))
+    assert first.result == ("mine" if commits else "returned")
 
 
 @only_sqlite

@@ -1,14 +1,17 @@
 """A task whose changes or sends were never committed fails, and leaves no transaction behind (clause 4.25)."""
 
 import asyncio
+import gc
 from contextlib import contextmanager, suppress
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_scoped_session
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from recovery import App
-from recovery.testing import run_claimable
+from recovery import App, Message
+from recovery.repositories import AsyncInboxRepository, InboxRepository
+from recovery.testing import redirect, run_claimable
 from recovery.worker import Worker
 from tests.worker.sessions.mail import coroutines, mail_of, mails, run
 from tests.worker.sessions.shop import Point, plain
@@ -253,3 +256,196 @@ def test_4_25_a_session_on_a_connection_is_committed_by_that_connection(shop):
         run_claimable(shop.queue, shop.app)
         session.flush()
     assert (shop.queue.task(task_id).state, shop.points()) == ("done", [7])
+
+
+@pytest.mark.parametrize("call", ["send", "repository", "finish"])
+@pytest.mark.parametrize("end", ["close", "nothing", "commit", "rollback"])
+def test_4_25_a_call_on_a_connection_has_to_be_committed(shop, way, call, end):
+    @way.task(claim=True)
+    def confirm(claim):
+        connection = shop.engine.connect()
+        connection.execute(sa.insert(Point).values(order_id=7))
+        if call == "send":
+            shop.queue.on(connection).send("mail", {"to": "ada"})
+        elif call == "repository":
+            InboxRepository(connection, shop.queue.settings).send("mail", {"to": "ada"})
+        else:
+            shop.queue.on(connection).finish(claim, None, then=[Message("mail", {"to": "ada"})])
+        if end != "nothing":
+            getattr(connection, end)()
+            connection.close()
+
+    (task,) = run(shop, confirm.message())
+    is_lost = end in ("close", "nothing")
+    assert (task.state, task.attempts) == ("failed" if is_lost else "done", 1)
+    assert ("never committed" in (task.reason or "")) == is_lost
+    assert (shop.points(), mails(shop.queue)) == (([7], ["ada"]) if end == "commit" else ([], []))
+    assert shop.engine.pool.checkedout() == 0
+
+
+@coroutines
+@pytest.mark.parametrize("end", ["close", "nothing", "commit", "rollback"])
+def test_4_25_a_send_on_an_async_connection_has_to_be_committed(shop, end):
+    @shop.app.task
+    async def confirm():
+        connection = await shop.app.session.kw["bind"].connect()
+        await AsyncInboxRepository(connection, shop.queue.settings).send("mail", {"to": "ada"})
+        if end != "nothing":
+            await getattr(connection, end)()
+            await connection.close()
+
+    (task,) = run(shop, confirm.message())
+    assert task.state == ("failed" if end in ("close", "nothing") else "done")
+    assert mails(shop.queue) == ["ada"] * (end == "commit")
+
+
+@plain
+@pytest.mark.parametrize(
+    ("use", "state"),
+    [
+        ("exception", "done"),
+        ("duplicate", "done"),
+        ("savepoint rolled back", "done"),
+        ("savepoint released", "failed"),
+        ("later savepoint rolled back", "failed"),
+        ("second transaction", "failed"),
+    ],
+)
+def test_4_25_a_closed_connection_fails_the_task_only_if_it_loses_a_send(shop, use, state):
+    shop.queue.send("mail", {"to": "ada"}, message_id="once")
+
+    @shop.app.task
+    def confirm():
+        def send(**options):
+            shop.queue.on(connection).send("mail", {"to": "ada"}, **options)
+
+        with suppress(KeyError), shop.engine.connect() as connection:
+            connection.execute(sa.insert(Point).values(order_id=7))
+            if use.startswith("savepoint"):
+                savepoint = connection.begin_nested()
+                send()
+                savepoint.commit() if use.endswith("released") else savepoint.rollback()
+            else:
+                send(message_id="once" if use == "duplicate" else None)
+            if use == "exception":
+                raise KeyError
+            if use == "later savepoint rolled back":
+                connection.begin_nested().rollback()
+            if use == "second transaction":
+                connection.rollback()
+                connection.begin()
+                send()
+
+    (task,) = run(shop, confirm.message())
+    assert (task.state, mails(shop.queue)) == (state, ["ada"])
+
+
+@plain
+@pytest.mark.parametrize(("end", "state"), [("close", "failed"), ("commit", "done"), ("rollback", "done")])
+def test_4_25_a_send_on_a_sessions_connection_is_the_sessions(shop, end, state):
+    @shop.app.task
+    def confirm():
+        with shop.app.session() as session:
+            shop.queue.on(session.connection()).send("mail", {"to": "ada"})
+            getattr(session, end)()
+
+    (task,) = run(shop, confirm.message())
+    assert (task.state, mails(shop.queue)) == (state, ["ada"] * (end == "commit"))
+
+
+@plain
+def test_4_25_a_connection_that_the_handler_has_not_opened_is_left_to_its_owner(shop):
+    with shop.engine.connect() as connection:
+        connection.begin()
+        confirm = shop.app.task(lambda: bool(shop.queue.on(connection).send("mail", {"to": "ada"})), name="confirm")
+        with redirect(shop.app, connection) as queue:
+            task_id = confirm.send().task_id
+            run_claimable(queue, shop.app, queues=["default"])
+            assert (queue.task(task_id).state, mails(queue)) == ("done", ["ada"])
+
+
+@plain
+def test_4_25_a_connection_that_is_committed_and_dropped_returns_to_its_pool(shop):
+    def send():
+        connection = shop.engine.connect()
+        InboxRepository(connection, shop.queue.settings).send("mail", {"to": "ada"})
+        connection.commit()
+
+    @shop.app.task
+    def confirm():
+        send()
+        gc.collect()
+        return shop.engine.pool.checkedout()
+
+    assert run(shop, confirm.message())[0].result == 0
+
+
+def test_4_25_a_function_with_a_session_commits_nothing_if_a_connection_loses_a_send(shop):
+    @shop.task()
+    def book(session):
+        with shop.engine.connect() as connection:
+            connection.begin()
+            shop.queue.on(connection).send("mail", {"to": "ada"})
+        session.add(Point(order_id=7))
+
+    (task,) = run(shop, book.message())
+    assert (task.state, shop.points(), mails(shop.queue)) == ("failed", [], [])
+
+
+@coroutines
+@pytest.mark.parametrize("commits", [False, True])
+def test_4_25_a_session_of_an_asyncio_task_that_has_ended_is_judged(shop, commits):
+    """Under `gather`, each coroutine gets a scoped session of its own, which the handler's commit does not reach."""
+    scoped = async_scoped_session(shop.app.session, scopefunc=asyncio.current_task)
+    mail = mail_of(shop.app)
+
+    async def send(to):
+        await mail.on(scoped).send(to)
+        if commits:
+            await scoped.commit()
+
+    @shop.app.task
+    async def confirm():
+        await asyncio.gather(send("ada"))
+        await scoped.commit()
+
+    (task,) = run(shop, confirm.message())
+    assert (task.state, mails(shop.queue)) == (("done", ["ada"]) if commits else ("failed", []))
+
+
+@coroutines
+@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize("closer", ["async with", "finally"])
+@pytest.mark.parametrize("raises", [False, True])
+def test_4_25_an_async_session_that_an_exception_closes_loses_nothing_unnoticed(shop, has_session, closer, raises):
+    """With `session=True`, it is an inner scope with a change (clause 4.26). Otherwise it has a send."""
+    scoped = shop.app.session = async_scoped_session(shop.app.session, scopefunc=asyncio.current_task)
+    mail = mail_of(shop.app)
+
+    async def work(inner):
+        if has_session:
+            inner.add(Point(order_id=1))
+        else:
+            await mail.on(inner).send("ada")
+        if raises:
+            raise KeyError
+
+    async def helper():
+        with suppress(KeyError):
+            if closer == "async with":
+                async with scoped() as inner:
+                    await work(inner)
+            else:
+                try:
+                    await work(scoped())
+                finally:
+                    await scoped.remove()
+
+    @shop.app.task(session=has_session)
+    async def book(session=None):
+        await asyncio.gather(helper())
+        if session is not None:
+            session.add(Point(order_id=7))
+
+    (task,) = run(shop, book.message())
+    assert (task.state, shop.points()) == (("done", [7] * has_session) if raises else ("failed", []))
