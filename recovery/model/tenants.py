@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextvars import ContextVar
 from enum import Enum
 from typing import Final
 from uuid import UUID
@@ -17,8 +16,6 @@ NO_TENANT: Final = ""
 NAMED_MAX: Final = 5
 FOR_TENANT: Final = " for the tenant "
 """Marks a worker's reason for putting a task off, if the pause applies only to the task's tenant."""
-running_tenant: Final[ContextVar[str | None]] = ContextVar("recovery.running_tenant", default=None)
-"""The tenant that the messages of the running task inherit. The worker sets it."""
 
 
 class WholeQueue(Enum):

@@ -5,11 +5,9 @@ Threads and asyncio tasks that copy a task's context keep these values, even aft
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Protocol
 
-from recovery.model.inputs.new_messages import NewMessage
 from recovery.model.messages import Claim
 from recovery.storage.schema import Tables
 from recovery.storage.transactions import Transactions
@@ -24,9 +22,6 @@ class WriteWatcher(Protocol):
 
     def on_finish(self, claim: Claim) -> None:
         """Record that the running code has called `finish` itself."""
-
-    def before_send(self, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
-        """Return the messages to store for these, which the running code is sending."""
 
     def after_write(self, bind: Session | Connection, result: object) -> None:
         """Record that a writing call of the queue has returned in a transaction that its caller has to commit."""

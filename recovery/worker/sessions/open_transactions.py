@@ -15,8 +15,7 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.app.database_choice import worker_queue
-from recovery.app.session_sends import submitter, task_session
-from recovery.model.inputs.new_messages import NewMessage
+from recovery.app.session_sends import starters_session, task_session
 from recovery.model.messages import Claim
 from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
@@ -121,12 +120,6 @@ class OwnWrites:
         if isinstance(attempt := handlers.current.get(), Attempt) and attempt.claim.task_id == claim.task_id:
             attempt.session.notice_own_finish()
 
-    def before_send(self, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
-        """In the part of a split batch, replace the messages that a failed call has sent already with its own."""
-        attempt = handlers.current.get()
-        sends = attempt.sends if isinstance(attempt, Attempt) else None
-        return messages if sends is None else [sends.to_store(message) for message in messages]
-
     def after_write(self, bind: Session | sa.Connection, result: object) -> None:
         """Expect a session or a connection to commit if the handler has stored something on it through the queue."""
         attempt = handlers.current.get()
@@ -153,7 +146,7 @@ def _on_flush(session: Session, _context: object) -> None:
 
 def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
-        joined = task_session.get() or submitter.get()
+        joined = task_session.get() or starters_session()
         if joined is not None and not isinstance(session.bind, sa.Connection):
             joined.notice_commit(transaction)
 

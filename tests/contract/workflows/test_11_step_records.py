@@ -325,9 +325,7 @@ def test_16_1_a_cost_is_counted_or_warned_of(queue, way, caplog):
     request = queue.send(summarise.message()).task_id
     run_claimable(queue, way.app)
     contexts[0].run(report_cost, 4)
-    is_alone = way.name == "main thread"
-    assert queue.task(request).cost_usd == 2 + is_alone
-    assert ("A cost of $1.00" in caplog.text) == (not is_alone)
+    assert queue.task(request).cost_usd == 3
     assert "A cost of $4.00 belongs to no running task" in caplog.text
 
 

@@ -1,0 +1,116 @@
+"""A thread that a handler starts, and a job that it gives to a pool, work for its task (clause 4.13)."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
+
+import pytest
+
+from recovery import Fenced, handlers
+from recovery.testing import run_claimable, sent
+
+
+@pytest.fixture
+def shop(open_queue):
+    return open_queue(principal="shop")
+
+
+@pytest.fixture(params=["thread", "executor", "multiprocessing"])
+def in_thread(request):
+    """Calls a function in another thread, without a copy of the context, and waits for it."""
+
+    def call(function):
+        if request.param == "thread":
+            thread = threading.Thread(target=function)
+            thread.start()
+            thread.join()
+        elif request.param == "executor":
+            executor.submit(function).result()
+        else:
+            with ThreadPool(1) as pool:
+                pool.apply(function)
+
+    with ThreadPoolExecutor(1) as executor:
+        yield call
+
+
+def test_2_19_a_threads_send_inherits_the_tenant_of_its_own_task(shop, way, in_thread):
+    announce = way.task(name="announce")(lambda to: in_thread(lambda: shop.send("mail", {"to": to})))
+    for tenant in ("acme", "bolt"):
+        shop.send(announce.using(tenant=tenant).message(tenant))
+        run_claimable(shop, way.app, queues=["default"])
+    in_thread(lambda: shop.send("mail", {"to": "nobody"}))
+    tenants = {task.payload["to"]: task.tenant for task in sent(shop, "mail")}
+    assert tenants == {"acme": "acme", "bolt": "bolt", "nobody": None}
+
+
+def test_2_19_a_thread_that_outlives_its_attempt_no_longer_works_for_it(shop, way):
+    """The first task may happen to start a thread that serves the whole process."""
+    has_ended = threading.Event()
+    thread = threading.Thread(target=lambda: has_ended.wait() and shop.send("mail", {}))
+    shop.send(way.task(name="start")(lambda: thread.start()).using(tenant="acme").message())
+    run_claimable(shop, way.app, queues=["default"])
+    has_ended.set()
+    thread.join()
+    assert [task.tenant for task in sent(shop, "mail")] == [None]
+
+
+def test_2_19_a_pools_thread_does_not_belong_to_the_task_that_has_started_it(shop, way):
+    has_started, has_sent = threading.Event(), threading.Event()
+
+    def send_in_a_request():
+        has_started.wait()
+        pool.submit(shop.send, "mail", {}).result()
+        has_sent.set()
+
+    @way.task()
+    def start():
+        pool.submit(has_started.set)
+        has_sent.wait()
+
+    shop.send(start.using(tenant="acme").message())
+    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as web:
+        web.submit(send_in_a_request)
+        run_claimable(shop, way.app, queues=["default"])
+    assert [task.tenant for task in sent(shop, "mail")] == [None]
+
+
+def test_5_15_a_cancelled_poller_cannot_send_its_next_run_from_a_thread(shop, way, in_thread):
+    refusals = []
+
+    def cancel_and_send(task_id):
+        shop.cancel(task_id)
+        try:
+            shop.send(poll.using(key="feed", delay=60).message())
+        except Fenced as error:
+            refusals.append(error)
+
+    @way.task(claim=True)
+    def poll(claim):
+        in_thread(lambda: cancel_and_send(claim.task_id))
+
+    shop.send(poll.using(key="feed").message())
+    run_claimable(shop, way.app)
+    assert (len(refusals), [task.state for task in shop.tasks()]) == (1, ["cancelled"])
+
+
+def test_4_42_a_split_does_not_repeat_the_sends_of_a_thread(shop, way, in_thread):
+    @way.task(batch=10, max_attempts=2)
+    def announce(numbers: list[int]):
+        in_thread(lambda: [shop.send("mail", {"to": number}) for number in numbers if number])
+        if 0 in numbers:
+            raise handlers.Permanent
+
+    shop.send_all([announce.message([number]) for number in range(4)])
+    run_claimable(shop, way.app, queues=["default"])
+    assert sorted(task.payload["to"] for task in sent(shop, "mail")) == [1, 2, 3]
+
+
+def test_16_1_a_threads_cost_and_output_are_its_tasks(shop, way, in_thread):
+    def ask():
+        handlers.report_cost(0.25)
+        handlers.log("asked")
+
+    task_id = shop.send(way.task(name="ask")(lambda: in_thread(ask)).message()).task_id
+    (outcome,) = run_claimable(shop, way.app)
+    assert (outcome.cost_usd, shop.logs(task_id).output) == (0.25, "asked\n")
