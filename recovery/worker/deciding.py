@@ -30,16 +30,11 @@ NOT_ADVANCING: Final = (
     "{name!r} keeps returning NextChunk with the same arguments, so it may be repeating one chunk for ever. Check that "
     "its query excludes the last row (> rather than >=). Leave out arguments that do not change."
 )
-STILL_POLLING: Final = (
-    "A job of {name!r} has been at the same position for {count} chunks. That is fine if it is waiting for something. "
-    "Otherwise, check when it ends: a feed may repeat its last cursor."
-)
 CHUNK_DROPPED: Final = (
     "{caller} called {name!r} directly, which ran one chunk and returned NextChunk. Unless you have sent the rest of "
     "that job, it never runs. Send it as a task instead, or return its result if it continues the same job."
 )
 UNCHANGED_CHUNKS_MAX: Final = 4
-UNCHANGED_DELAYED_CHUNKS_MAX: Final = 100
 
 
 class Decider:
@@ -209,12 +204,10 @@ def _is_chunk(attempt: Attempt, result: object) -> bool:
 
 def _warn_unless_advancing(attempt: Attempt, chunk: handlers.NextChunk, changes: str) -> None:
     position = position_in(attempt.claim.checkpoint)
-    if position is None or not position.unchanged_chunks or not repeats(position, json.loads(changes)):
+    if position is None or chunk.delay_seconds:  # A job that pauses may be waiting for something.
         return
-    if not chunk.delay_seconds and position.unchanged_chunks >= UNCHANGED_CHUNKS_MAX:
+    if position.unchanged_chunks >= UNCHANGED_CHUNKS_MAX and repeats(position, json.loads(changes)):
         warn_once(NOT_ADVANCING.format(name=attempt.callee.name))
-    elif position.unchanged_chunks >= UNCHANGED_DELAYED_CHUNKS_MAX:
-        warn_once(STILL_POLLING.format(name=attempt.callee.name, count=UNCHANGED_DELAYED_CHUNKS_MAX))
 
 
 def _warn_of_dropped_chunks(attempt: Attempt) -> None:

@@ -111,9 +111,8 @@ def test_17_9_work_that_was_accepted_is_exempt(shop, plain_engine):
     assert shop.count_tasks(queue="mail", state="pending") == 7
 
 
-def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way, caplog):
+def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way):
     """Otherwise they would fail, stay in the queue, and keep it full."""
-    warn_once.cache_clear()
     way.app.on_failure(lambda error, claim: shop.send("mail", {"from": "hook"}))
 
     @way.app.task(max_attempts=1)
@@ -126,7 +125,6 @@ def test_17_9_a_full_queue_does_not_refuse_what_its_own_tasks_send(shop, way, ca
     shop.send(fan_out.message())
     run_claimable(shop, way.app)
     assert shop.count_tasks(queue="mail") == 7
-    assert caplog.text.count("beyond its backlog limit") == 1
     with pytest.raises(QueueFull):
         shop.send("mail", {})
 

@@ -108,13 +108,12 @@ def test_4_45_the_commands_and_the_page_show_a_job(queue, command, database_url,
 
 
 @on_sqlite
-@pytest.mark.parametrize(("count", "warnings"), [(99, 0), (103, 1)])
-def test_4_45_polling_only_warns_after_a_hundred_chunks(queue, caplog, count, warnings):
+def test_4_45_a_job_that_polls_gets_no_warning(queue, caplog):
     app = App()
-    results = iter([NextChunk(ticket="t").delayed(1)] * count + ["ready"])
+    results = iter([NextChunk(ticket="t").delayed(1)] * 10 + ["ready"])
     poll = app.task(lambda ticket=None: next(results), name="poll")
     assert run_request(queue, app, queue.send(poll.message()).task_id).result == "ready"
-    assert (caplog.text.count("same position"), caplog.text.count("Warning")) == (warnings, warnings)
+    assert "Warning" not in caplog.text
 
 
 @on_sqlite

@@ -21,7 +21,6 @@ from recovery.storage.log import warn_once
 from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.batches.outages import Outages
-from recovery.worker.batches.small_calls import SmallCalls
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.gate import can_spare_attempt
@@ -33,14 +32,6 @@ GROW_AFTER_SECONDS: Final = 10.0
 """How long a worker keeps its claims smaller after it has had to release tasks."""
 NEEDLESS_FAILURES_MAX: Final = 3
 LABELS_MAX: Final = 50_000
-CARRIED_APART: Final = (
-    "Tasks of {name} cannot share a call, because their carried values differ. That is intended for a tenant. If it is "
-    "a value such as a request id, declare the function on a second App that does not carry it."
-)
-TIMED_OUT: Final = (
-    "A call of {name} with several tasks has timed out, so its next calls will be smaller for a while. If a full batch "
-    "needs more time, raise its timeout_seconds or lower its batch."
-)
 FAILS_WHEN_MERGED: Final = (
     "Merged calls of {name} keep failing with {origin}, although their tasks succeed in smaller calls. Check that the "
     "function handles a list of several items, or lower its batch."
@@ -94,7 +85,6 @@ class Batcher:
         """The tasks for which the last call was too small."""
         self._claimed_at = self._shrunk_at = -math.inf
         self._size = CallSize(callee.batch or 0, callee.timeout_seconds)
-        self._small_calls = SmallCalls(queue, callee)
         self.outages = Outages(callee.batch or 0)
         self._needed_size = tasks_max
         """How much of the last claim would have been enough for its largest call."""
@@ -111,16 +101,14 @@ class Batcher:
         """Return when the tasks that have not begun must be released, or infinity if there are none."""
         return self._claimed_at + WAIT_SECONDS_MAX if self._new else math.inf
 
-    def add(self, attempts: Sequence[Attempt], now: float, *, is_failing: bool, is_limited: bool) -> None:
+    def add(self, attempts: Sequence[Attempt], now: float, *, is_failing: bool) -> None:
         """Sort newly claimed tasks into calls, in the order of the claim. In a failing queue, retries run alone."""
-        is_cut_by_limit = is_limited and len(attempts) < self.claim_size
         if now >= self._shrunk_at + GROW_AFTER_SECONDS:
             self.claim_size = min(2 * self.claim_size, self._tasks_max)
         self._claimed_at = now
         groups = self._grouped(attempts, is_failing=is_failing)
         self._needed_size = attempts.index(max(groups, key=len)[-1]) + 1 if groups[1:] else self._tasks_max
         self._new += groups
-        self._small_calls.notice(groups, is_cut_by_limit=is_cut_by_limit)
 
     def _grouped(self, attempts: Sequence[Attempt], *, is_failing: bool) -> list[list[Attempt]]:
         groups: list[list[Attempt]] = []
@@ -139,8 +127,6 @@ class Batcher:
                 groups.append(open_groups[identity])
             open_groups[identity].append(attempt)
             free_items[identity] -= attempt.item_count
-        if len({identity[:-1] for identity in open_groups}) < len(open_groups):
-            warn_once(CARRIED_APART.format(name=self._callee.name))
         return groups
 
     def _may_merge(self, attempt: Attempt) -> bool:
@@ -203,8 +189,8 @@ class Batcher:
             self._label(member, _RaisedAlone(member.claim.attempt))
         if call.doubted and call.results:
             self._size.notice_loss(items, now)
-        elif call.interrupts.has_timed_out() and ending.kind is Kind.FAILED and self._size.notice_timeout(items, now):
-            warn_once(TIMED_OUT.format(name=self._callee.name))
+        elif call.interrupts.has_timed_out() and ending.kind is Kind.FAILED:
+            self._size.notice_timeout(items, now)
 
     def throttle_seconds(self, call: MergedCall, ending: Ending, now: float) -> float:
         """Return how long to wait after a call, before its tasks are merged again. Usually that is 0."""

@@ -46,15 +46,14 @@ class CallSize:
             if self._has_just_doubled:
                 self._items = min(2 * self._items, self._ceiling)
 
-    def notice_timeout(self, items: int, now: float) -> bool:
-        """Halve the size, and return True, unless the call was far from full and so timed out for another reason."""
+    def notice_timeout(self, items: int, now: float) -> None:
+        """Halve the size, unless the call was far from full and so timed out for another reason."""
         if items // 2 < self._items // 4:
-            return False
+            return
         self._halve(items, now)
         if self._has_just_doubled:  # Doubling again would time out again.
             self._ceiling = self._items
         self._has_just_doubled = False
-        return True
 
     def notice_loss(self, items: int, now: float) -> None:
         """Halve the size if this is not the first call in a row that a cancelled task has rolled back."""

@@ -53,12 +53,7 @@ class Batches:
             (others if batcher is None else to_merge.setdefault(batcher, [])).append(attempt)
         for batcher, claimed in to_merge.items():
             queue = claimed[0].claim.queue
-            batcher.add(
-                claimed,
-                now,
-                is_failing=slots_of[queue].health[queue].is_failing,
-                is_limited=queue in self._state.limited_queues,
-            )
+            batcher.add(claimed, now, is_failing=slots_of[queue].health[queue].is_failing)
         self._just_filled = to_merge
         return others
 

@@ -20,7 +20,6 @@ from recovery.model.messages import Claim
 from recovery.model.secrets import Secrets
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
-from recovery.storage.log import warn_once
 from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.worker import endings
 from recovery.worker.batches.merged_calls import MergedCall
@@ -195,8 +194,6 @@ class FailureHooks:
                 self._call_interruptibly(attempt, call)
             except BaseException as raised:  # noqa: BLE001 - the ending must still be stored
                 endings.print_trace(raised)
-                if type(raised) is RuntimeError and "event loop" in str(raised):
-                    warn_once("A synchronous on_failure hook runs outside the event loop. Define it with `async def`.")
 
     def _call_interruptibly(self, attempt: Attempt, call: Callable[[], object]) -> None:
         try:

@@ -13,7 +13,6 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import date
 from typing import Annotated
-from unittest import mock
 
 import pytest
 import sqlalchemy as sa
@@ -124,7 +123,7 @@ def test_4_41_a_session_commits_the_writes_with_all_results(shop):
 
 
 @plain
-def test_4_41_only_equal_senders_arguments_and_carried_values_share_a_call(queue, open_queue, way, caplog):
+def test_4_41_only_equal_senders_arguments_and_carried_values_share_a_call(queue, open_queue, way):
     tenant = ContextVar("tenant")
     way.app = App(carry=[tenant])
     calls = []
@@ -132,13 +131,13 @@ def test_4_41_only_equal_senders_arguments_and_carried_values_share_a_call(queue
     queue.send_all([double.message([1]), double.message([2], factor=3), double.message([3]), double.message([4], 3)])
     open_queue(principal="other").send(double.message([5]))
     run_claimable(queue, way.app)
-    assert (calls, "carried values differ" in caplog.text) == ([[1, 3, None], [2, 4, None], [5, None]], False)
+    assert calls == [[1, 3, None], [2, 4, None], [5, None]]
     calls.clear()
     for number, name in enumerate("aba"):
         tenant.set(name)
         queue.send(double.message([number]))
     run_claimable(queue, way.app)
-    assert (calls, caplog.text.count("carried values differ")) == ([[0, 2, "a"], [1, "b"]], 1)
+    assert calls == [[0, 2, "a"], [1, "b"]]
 
 
 @dataclass
@@ -277,12 +276,12 @@ def test_4_42_a_rollback_for_one_item_does_not_lose_the_others(shop, writes):
 
 @pytest.mark.slow
 @plain
-def test_4_42_calls_become_smaller_after_a_timeout(live_queue, way, caplog):
+def test_4_42_calls_become_smaller_after_a_timeout(live_queue, way):
     calls = []
     double = doubling(way, calls, lambda numbers: time.sleep(60 * (len(numbers) > 4)), batch=8, timeout_seconds=0.5)
     send_each(live_queue, double, range(16))
     run_claimable(live_queue, way.app)
-    assert (list(map(len, calls)), caplog.text.count("will be smaller")) == ([8, 4, 4], 1)
+    assert list(map(len, calls)) == [8, 4, 4]
 
 
 def test_4_42_the_logs_of_a_merged_call_name_its_function(queue, way):
@@ -894,34 +893,6 @@ def test_4_42_a_listener_that_rejects_one_item_splits_the_call(shop):
     send_each(shop.queue, reward, range(3))
     run_claimable(shop.queue, shop.app)
     assert (column(shop.queue, "state"), sorted(shop.points())) == (["done", "failed", "done"], [0, 2])
-
-
-@plain
-@pytest.mark.parametrize(("per_tenant", "warnings"), [(2, 1), (10_000, 0)])
-def test_4_43_only_a_limit_that_is_reached_is_blamed_for_small_calls(live_queue, way, caplog, per_tenant, warnings):
-    """New tasks were due before the last claim, which is how a sender's late commit looks to the worker."""
-
-    def send_next(numbers):
-        live_queue.send_all([double.using(tenant="a").message([number + 1]) for number in numbers if number < 15])
-        with live_queue.engine.begin() as connection:
-            connection.exec_driver_sql("UPDATE tasks SET available_at = available_at - 60 WHERE state = 'pending'")
-
-    double = doubling(way, [], send_next, batch=20)
-    live_queue.limit("default", per_tenant=per_tenant)
-    live_queue.send_all([double.using(tenant="a").message([0])] * 4)
-    with mock.patch.object(type(live_queue), "queues", autospec=True, side_effect=type(live_queue).queues) as reads:
-        run_claimable(live_queue, way.app)
-    assert (caplog.text.count(f"per_tenant={per_tenant}"), reads.call_count) == (warnings, 1)
-
-
-@plain
-@pytest.mark.parametrize(("running", "factors", "cause"), [(2, 1, "running=2"), (None, 10, "'factor'"), (20, 2, None)])
-def test_4_43_small_calls_cause_a_warning_with_their_cause(live_queue, way, caplog, running, factors, cause):
-    double = doubling(way, [], batch=20)
-    live_queue.limit("default", running=running)
-    live_queue.send_all([double.message([number], number % factors) for number in range(20)])
-    run_claimable(live_queue, way.app)
-    assert [cause in text for text in caplog.messages if "far below" in text] == [True] * bool(cause)
 
 
 @plain

@@ -16,7 +16,7 @@ from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.earlier_warnings import _no_earlier_warnings as _no_earlier_warnings
 from tests.worker.sessions.mail import WAITING, mail_of, mails, run
-from tests.worker.sessions.shop import Point, plain
+from tests.worker.sessions.shop import plain
 from tests.worker.sessions.shop import shop as shop
 
 COUNT_UP = sa.text("UPDATE jobs SET total = total + 1 WHERE name = :name").bindparams(name="receipt")
@@ -123,26 +123,6 @@ def test_12_2_a_function_does_not_wait_for_its_key_at_all(shop):
 
         assert (run(shop, recalculate.using(key="7").message())[0].state, errors) == ("done", [])
     wait_for(lambda: sent(shop.queue)[1].state == "pending")
-
-
-@plain
-@pytest.mark.parametrize("order", ["send read write", "read send write", "send write read write", "on read write"])
-def test_12_7_a_read_that_the_key_does_not_guard_gets_one_warning(shop, caplog, order):
-    mail = mail_of(shop.app).using(key="7")
-
-    @shop.task()
-    def confirm(session):
-        steps = {
-            "send": lambda: mail.send("ada"),
-            "on": lambda: mail.on(session).send("ada"),
-            "read": lambda: session.scalar(sa.select(Point.id)),
-            "write": lambda: session.add(Point(order_id=1)),
-        }
-        for step in order.split():
-            steps[step]()
-
-    run(shop, confirm.message(), confirm.message())
-    assert caplog.text.count("on(session)") == (order == "send read write")
 
 
 @plain

@@ -1,6 +1,5 @@
 """A task function as one transaction, and handlers that leave one open (clauses 4.25 and 4.26)."""
 
-import asyncio
 import threading
 from contextlib import contextmanager, suppress
 
@@ -12,7 +11,6 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from recovery import App, Finish, Later, Message, Misconfigured, Queue, Retry, progress, report_cost
 from recovery.handlers import Stopped, log, should_stop
-from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable, run_request, sent
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -533,14 +531,6 @@ def test_4_28_the_session_of_a_hook_is_closed(shop):
     with site.app_context():
         assert (db.engine.pool.checkedout(), shop.points()) == (0, [1])
         db.engine.dispose()
-
-
-@pytest.mark.parametrize("way", ["coroutines"], indirect=True)
-def test_4_28_a_plain_hook_that_needs_the_event_loop_is_told_what_to_do(shop, caplog):
-    warn_once.cache_clear()
-    shop.app.on_failure(lambda error, claim: asyncio.get_running_loop())
-    shop.run(shop.task(name="divide")(lambda session: 1 / 0).message())
-    assert "Define it with `async def`" in caplog.text
 
 
 @pytest.mark.parametrize("way", ["coroutines"], indirect=True)
