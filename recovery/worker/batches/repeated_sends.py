@@ -33,6 +33,11 @@ class RepeatedSends:
         self._sent.append((content, message))
         return message
 
+    def forget(self) -> None:
+        """Treat all later sends as new. After a cancel, an earlier message may no longer stand for an open task."""
+        self._unmatched.clear()
+        self._sent = []
+
     def notice_split(self) -> None:
         """Record that the call has failed, so that its parts will send its messages again."""
         for content, message in reversed(self._sent):

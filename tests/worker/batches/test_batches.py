@@ -884,6 +884,22 @@ def test_4_42_the_parts_of_a_split_do_not_send_again(open_queue, way, caplog, ho
     assert "Warning" not in caplog.text
 
 
+@pytest.mark.parametrize("by_key", [False, True])
+def test_4_42_a_part_that_cancels_what_the_failed_call_has_sent_sends_it_anew(open_queue, way, by_key):
+    queue = open_queue(principal="shop")
+    reminders = {}
+
+    def move_reminders(numbers):
+        for number in numbers:
+            message = Message("mail", {"share": 60 // number}, key=str(number))
+            queue.cancel(queue="mail", key=str(number)) if by_key else queue.cancel(reminders.get(number))
+            reminders[number] = queue.send(message).task_id
+
+    send_each(queue, doubling(way, [], move_reminders, permanent=ZeroDivisionError), [1, 2, 3, 0, 4, 5, 6])
+    run_claimable(queue, way.app)
+    assert sorted(task.key for task in queue.tasks(queue="mail", state="open")) == list("123456")
+
+
 def test_4_42_a_listener_that_rejects_one_item_splits_the_call(shop):
     def validate(session):
         if any(point.order_id == 1 for point in session.new):
