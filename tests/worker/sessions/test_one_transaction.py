@@ -37,6 +37,21 @@ def test_4_33_a_cancel_and_a_retry_are_part_of_the_transaction(shop, fails):
     assert (shop.queue.task(ended).retried_as is None) == fails
 
 
+def test_4_33_a_function_reads_what_it_has_cancelled(shop):
+    reminder = shop.queue.send("later", {}, key="remind-7").task_id
+
+    @shop.task()
+    def move(session):
+        queue = shop.app.get_queue()
+        queue.cancel(reminder)
+        counts = [queue.count_tasks(queue="later", state="open"), len(queue.tasks(queue="later", state="open"))]
+        apart = shop.app.get_queue(own_transaction=True).task(reminder)
+        return [*counts, queue.has_open(["later"]), queue.task(reminder).state, apart.state]
+
+    run(shop, move.message())
+    assert shop.queue.tasks(queue="default")[0].result == [0, 0, False, "cancelled", "pending"]
+
+
 def test_4_33_own_transaction_lets_a_cancel_outlast_the_rollback(shop):
     reminder = shop.queue.send("later", {}).task_id
 
