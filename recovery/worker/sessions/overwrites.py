@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState, Mapper
 
 REMEDY: Final = (
-    "To add to it, write row.{name} = {kind}.{name} + 1. To overwrite it on purpose, use update(). Otherwise, call "
-    "session.refresh(row, with_for_update=True) before the change"
+    "To add to a number, write row.{name} = {kind}.{name} + 1. To overwrite a value on purpose, also one from your "
+    "own second session, use update(). Otherwise, call session.refresh(row, with_for_update=True) before the change"
 )
 OVERWRITE: Final = (
     "another transaction changed {kind}.{name} after the function had read it, so nothing was committed. " + REMEDY
