@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
 COMMIT_STOPPED: Final = (
-    "Task %s was cancelled or lost, so its commit was discarded. Call should_stop() before a commit that must stay."
+    "Task %s was cancelled, so its commit was discarded. Call should_stop() before a commit that must stay."
 )
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
 
@@ -68,9 +68,9 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _stop_if_cancelled(session: Session) -> None:
-    """Interrupt a thread that has lost its task without knowing it. That happens once, so its cleanup can commit."""
+    """Interrupt a thread that does not know of its cancellation. That happens once, so its cleanup can commit."""
     attempt = handlers.current.get()
-    if not (isinstance(attempt, Attempt) and attempt.has_lost_claim() and attempt.interrupts.is_unnoticed()):
+    if not (isinstance(attempt, Attempt) and attempt.may_be_cancelled() and attempt.interrupts.is_unnoticed()):
         return
     # A handler that has finished its own task has lost its claim too, and a coroutine gets its own interruption.
     is_exempt = attempt.session.has_own_finish or attempt.callee.awaits_steps or session.in_nested_transaction()

@@ -271,3 +271,21 @@ def test_4_14_a_cancelled_thread_is_stopped_at_its_next_commit_and_can_clean_up(
     Worker(shop.queue, app).run(drain=True)
     expected = {"asks first": ([], [1]), "other database": ([], [])}
     assert (stops, shop.points()) == expected.get(style, ([style], [2]))
+
+
+@pytest.mark.slow
+@plain
+@pytest.mark.parametrize("clock", [None])
+def test_4_14_a_thread_whose_task_has_only_expired_can_record_its_effect(shop):
+    app = App(session=shop.app.session)
+    app.queue("default", slots=2)
+
+    @app.task()
+    def pay():
+        wait_for(handlers.current.get().has_lost_claim)
+        with Session(shop.engine) as session, session.begin():
+            session.add(Point(order_id=1))
+
+    shop.queue.send(pay.using(expires_in=3).message())
+    Worker(shop.queue, app).run(drain=True)
+    assert shop.points() == [1]
