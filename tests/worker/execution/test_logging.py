@@ -125,16 +125,16 @@ def test_a_wrong_log_format_is_refused(command):
 @on_sqlite
 @pytest.mark.parametrize("words", [("work", "--drain"), ("doctor",)])
 def test_an_import_error_is_shown_whole_on_request(command, words):
-    (command.folder / "shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
-    brief = command.run(*words, "--app", "shop:app")
+    (command.folder / "broken_shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
+    brief = command.run(*words, "--app", "broken_shop:app")
     assert "RECOVERY_TRACEBACK=1" in brief.err + brief.out
     assert "SHOP_HOST" not in brief.err + brief.out
-    assert "KeyError: 'SHOP_HOST'" in command.run(*words, "--app", "shop:app", RECOVERY_TRACEBACK="1").err
+    assert "KeyError: 'SHOP_HOST'" in command.run(*words, "--app", "broken_shop:app", RECOVERY_TRACEBACK="1").err
 
 
 @on_sqlite
 @pytest.mark.parametrize("off", ["0", "false", " False ", "no", "off", ""])
 def test_a_variable_that_is_off_shows_no_traceback(command, off):
-    (command.folder / "shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
-    ran = command.run("doctor", "--app", "shop:app", RECOVERY_TRACEBACK=off)
+    (command.folder / "broken_shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
+    ran = command.run("doctor", "--app", "broken_shop:app", RECOVERY_TRACEBACK=off)
     assert "SHOP_HOST" not in ran.err + ran.out
