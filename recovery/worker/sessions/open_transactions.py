@@ -15,7 +15,7 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.app.database_choice import worker_queue
-from recovery.app.session_sends import starters_session, task_session
+from recovery.app.session_sends import submitter, task_session
 from recovery.model.messages import Claim
 from recovery.short_ids import short_id
 from recovery.storage.callers.async_sessions import proxy_of
@@ -146,7 +146,7 @@ def _on_flush(session: Session, _context: object) -> None:
 
 def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
-        joined = task_session.get() or starters_session()
+        joined = task_session.get() or submitter.get()
         if joined is not None and not isinstance(session.bind, sa.Connection):
             joined.notice_commit(transaction)
 

@@ -173,20 +173,19 @@ def test_4_33_hooks_send_after_a_failure(shop):
     assert mails(shop.queue) == ["around", "on_failure"]
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-@pytest.mark.parametrize("own_transaction", [False, True])
-def test_4_33_a_send_from_a_thread_says_which_transaction_it_means(shop, database_url, own_transaction):
-    mail = mail_of(App(url=database_url, principal="post")).using(own_transaction=own_transaction)
+def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, caplog):
+    mail = mail_of(App(url=database_url, principal="post"))
 
     @shop.task()
     def confirm(session):
-        thread = threading.Thread(target=mail.send, args=["ada"])
+        thread = threading.Thread(target=lambda: list(map(mail.send, ["ada", "bob"])))
         thread.start()
         thread.join()
+        raise KeyError
 
-    (task,) = run(shop, confirm.message())
-    assert (task.state, mails(shop.queue)) == (("done", ["ada"]) if own_transaction else ("failed", []))
-    assert own_transaction or "own_transaction=True" in task.reason
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["ada", "bob"]
+    assert caplog.text.count("A thread sent a message while 'confirm'") == 1
 
 
 @coroutines

@@ -1,8 +1,7 @@
-"""A thread that a handler starts, and a job that it gives to a pool, work for its task (clause 4.13)."""
+"""A job that a handler gives to a thread pool works for its task (clause 4.13)."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from multiprocessing.pool import ThreadPool
 
 import pytest
 
@@ -15,23 +14,11 @@ def shop(open_queue):
     return open_queue(principal="shop")
 
 
-@pytest.fixture(params=["thread", "executor", "multiprocessing"])
-def in_thread(request):
-    """Calls a function in another thread, without a copy of the context, and waits for it."""
-
-    def call(function):
-        if request.param == "thread":
-            thread = threading.Thread(target=function)
-            thread.start()
-            thread.join()
-        elif request.param == "executor":
-            executor.submit(function).result()
-        else:
-            with ThreadPool(1) as pool:
-                pool.apply(function)
-
+@pytest.fixture
+def in_thread():
+    """Calls a function in a thread pool, without a copy of the context, and waits for it."""
     with ThreadPoolExecutor(1) as executor:
-        yield call
+        yield lambda function: executor.submit(function).result()
 
 
 def test_2_19_a_threads_send_inherits_the_tenant_of_its_own_task(shop, way, in_thread):
@@ -44,14 +31,11 @@ def test_2_19_a_threads_send_inherits_the_tenant_of_its_own_task(shop, way, in_t
     assert tenants == {"acme": "acme", "bolt": "bolt", "nobody": None}
 
 
-def test_2_19_a_thread_that_outlives_its_attempt_no_longer_works_for_it(shop, way):
-    """The first task may happen to start a thread that serves the whole process."""
-    has_ended = threading.Event()
-    thread = threading.Thread(target=lambda: has_ended.wait() and shop.send("mail", {}))
-    shop.send(way.task(name="start")(lambda: thread.start()).using(tenant="acme").message())
+def test_2_19_a_plain_thread_does_not_belong_to_the_task_that_has_started_it(shop, way):
+    """The first task may happen to start a thread that sends for the whole process."""
+    thread = threading.Thread(target=shop.send, args=["mail", {}])
+    shop.send(way.task(name="start")(lambda: thread.start() or thread.join()).using(tenant="acme").message())
     run_claimable(shop, way.app, queues=["default"])
-    has_ended.set()
-    thread.join()
     assert [task.tenant for task in sent(shop, "mail")] == [None]
 
 
