@@ -150,9 +150,9 @@ def test_status_lists_no_person_as_a_queue(firm, command):
 
 
 @on_sqlite
-def test_send_takes_a_payload_and_warns_of_json_as_a_text(firm, command):
+def test_send_takes_a_payload_and_leaves_json_in_a_text_as_it_is(firm, command):
     send = ("send", "--as", "me")
-    assert "--payload" in command.run(*send, '{"a": 1}').err
+    assert command.run(*send, '{"a": 1}').code == 0
     assert command.run(*send, "--payload", '{"a": 1}').err == ""
     for wrong in (["[1]"], ["{a"], ["{}", "text"], ['{"a": NaN}']):
         assert command.run(*send, "--payload", *wrong).code != 0
