@@ -33,10 +33,15 @@ class RepeatedSends:
         self._sent.append((content, message))
         return message
 
-    def forget(self) -> None:
-        """Treat all later sends as new. After a cancel, an earlier message may no longer stand for an open task."""
-        self._unmatched.clear()
-        self._sent = []
+    def forget(self, task_id: str | None, queue: str | None, key: str | None) -> None:
+        """Forget the messages that a cancel with these arguments has ended, so that an equal one is sent anew."""
+
+        def stands(message: NewMessage) -> bool:
+            return task_id not in (message.task_id, message.message_id) and (queue, key) != (message.queue, message.key)
+
+        self._sent = [(content, message) for content, message in self._sent if stands(message)]
+        for content, messages in list(self._unmatched.items()):
+            self._unmatched[content] = deque(filter(stands, messages))
 
     def notice_split(self) -> None:
         """Record that the call has failed, so that its parts will send its messages again."""

@@ -894,10 +894,12 @@ def test_4_42_a_part_that_cancels_what_the_failed_call_has_sent_sends_it_anew(op
             message = Message("mail", {"share": 60 // number}, key=str(number))
             queue.cancel(queue="mail", key=str(number)) if by_key else queue.cancel(reminders.get(number))
             reminders[number] = queue.send(message).task_id
+            queue.send("receipts", {"order": number})
 
     send_each(queue, doubling(way, [], move_reminders, permanent=ZeroDivisionError), [1, 2, 3, 0, 4, 5, 6])
     run_claimable(queue, way.app)
     assert sorted(task.key for task in queue.tasks(queue="mail", state="open")) == list("123456")
+    assert queue.count_tasks(queue="receipts") == 6
 
 
 def test_4_42_a_listener_that_rejects_one_item_splits_the_call(shop):
