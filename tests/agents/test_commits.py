@@ -948,9 +948,9 @@ def test_15_21_the_agent_has_to_end_a_bisection(repo):
 
 @on_sqlite
 def test_15_23_the_worker_refuses_settings_that_a_worktree_would_ignore(repo, caplog):
-    def start(folder):
+    def start(folder, **options):
         caplog.clear()
-        AgentHandler(repo.queue, "claude", repository=str(folder))
+        AgentHandler(repo.queue, "claude", repository=str(folder), **options)
         return caplog.text
 
     for name in (".codex/config.toml", ".claude/settings.local.json", "web/.claude/settings.json"):
@@ -962,6 +962,7 @@ def test_15_23_the_worker_refuses_settings_that_a_worktree_would_ignore(repo, ca
         settings.write_text(text)
         with pytest.raises(Misconfigured, match=r"settings\.json is not committed"):
             start(repo.folder)
+        assert not start(repo.folder, committed_settings=True)
         repo.commit(repo.folder)
         assert not start(repo.folder)
     assert "in the repository root" in start(settings.parent)

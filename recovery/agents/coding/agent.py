@@ -84,7 +84,8 @@ class AgentHandler:
 
     The user's own agent configuration and `arguments` determine the agent's permissions. The agent works either in
     `folder`, one task at a time, or in a separate git worktree of `repository` for each task. It can send tasks to the
-    queues in `sends_to`, and wait for their results. It can ask the people in `asks`.
+    queues in `sends_to`, and wait for their results. It can ask the people in `asks`. Settings of the project that a
+    worktree would lack are refused, unless `committed_settings` accepts that.
 
     `check` is a shell command that must succeed before the agent's answer is accepted. It runs outside the agent's
     sandbox, either in `folder` or in a temporary checkout of the agent's commit. If it fails, the attempt fails, and
@@ -115,6 +116,7 @@ class AgentHandler:
         mode: str | None = None,
         check: str | None = None,
         check_copy: Sequence[str] = (),
+        committed_settings: bool = False,
     ) -> None:
         agent, self._profile, self._arguments = choose_agent(agent, arguments, allow, mode)
         check_program(agent, Path(folder or ".").absolute())
@@ -138,7 +140,8 @@ class AgentHandler:
         self._repository: Path | None = None
         if repository is not None:
             self._repository = checked_repository(repository)
-            check_agent_settings(self._repository, Path(repository), self._name)
+            if not committed_settings:
+                check_agent_settings(self._repository, Path(repository), self._name)
 
     def _check_tools(self, purpose: str) -> None:
         principal = self._queue.settings.principal

@@ -502,12 +502,12 @@ def check_agent_settings(repository: Path, named_folder: Path, program: str) -> 
         if (repository / name).exists() and git(repository, *status, name):
             raise Misconfigured(
                 f"The current {name} is not committed, so its permissions and sandbox would not apply in a worktree. "
-                "Commit it, or move its contents into your personal settings."
+                "Commit it, or add --committed-settings to run without it."
             )
         if subfolder and (named_folder / name).exists():
             raise Misconfigured(
                 f"The agent runs in the repository root, so {subfolder}{name} would not apply. Commit those settings "
-                "in the root, and give --worktree that folder."
+                "in the root, or add --committed-settings to run without them."
             )
     if subfolder:
         logger.warning("Warning: The agent and the check run in the repository root, and not in %s", subfolder)
