@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
 from itertools import chain, islice
@@ -14,6 +15,7 @@ from pydantic_ai.messages import RunInstructionSource
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.messages import Claim
+from recovery.model.secrets import is_secret
 from recovery.model.workflows.once_arguments import HASHED_VALUES_MAX, hash_values
 
 CONVERSATION_PARTS: Final = ("user-prompt", "text", "tool-call", "tool-return")
@@ -23,7 +25,9 @@ class RunInputs:
     """The hashes of a run's `deps`, history and instructions. Create this before a tool can change them."""
 
     def __init__(self, deps: object, history: Sequence[ModelMessage]) -> None:
-        self._deps = _hashed(deps)
+        fields = _fields_of(deps)
+        named = {"deps": deps} if fields is None else {f"deps.{name}": value for name, value in fields.items()}
+        self._deps = {name: _hashed(value) for name, value in named.items()}
         self._messages = [_hashed(list(_said_in(message))) for message in history]
         self._instructions: str | None = None
 
@@ -36,12 +40,15 @@ class RunInputs:
         """Return the hashes to store with a step. `message_count` limits the history to its first messages."""
         messages = self._messages[:message_count]
         history = [len(messages), content_hash("".join(messages))[:8]]
-        return {"deps": self._deps, "message_history": history, "instructions": self._instructions}
+        return {**self._deps, "message_history": history, "instructions": self._instructions}
 
     def difference_from(self, stored: dict[str, Any]) -> str | None:
-        """Name an input that differs from the stored one. A history may have grown, as by the run's own messages."""
+        """Name an input that differs from the stored one.
+
+        A history may have grown, as by the run's own messages. A deploy may have added or removed a field of `deps`.
+        """
         current = self.as_json(message_count=stored["message_history"][0])
-        return next((name for name in current if current[name] != stored[name]), None)
+        return next((name for name in current if name in stored and current[name] != stored[name]), None)
 
 
 class DepsAttributes:
@@ -49,8 +56,8 @@ class DepsAttributes:
 
     def __init__(self, deps: object) -> None:
         self._deps = deps
-        public_names = [name for name in getattr(deps, "__dict__", ()) if not name.startswith("_")]
-        names = [] if is_mapped(type(deps)) else field_names(deps) or public_names  # A row's changes are its session's.
+        # A row's changes are its session's.
+        names = [] if is_mapped(type(deps)) else field_names(deps) or _data_attributes(deps)
         # Each attribute is an input of its own, so that the others, such as the time, may differ in a replay.
         self._attributes = {name: {name: getattr(deps, name, None)} for name in names}
         self.inputs: dict[str, object] = {f"deps.{name}": holder for name, holder in self._attributes.items()}
@@ -67,6 +74,12 @@ class DepsAttributes:
         for name, holder in self._attributes.items():
             if holder[name] is not getattr(self._deps, name, None):
                 setattr(self._deps, name, holder[name])
+
+
+def _data_attributes(value: object) -> list[str]:
+    """Name an object's public attributes, also those with a default in its class, but no method or property."""
+    names = (name for name in dir(value) if not name.startswith("_"))
+    return [name for name in names if not hasattr(inspect.getattr_static(value, name, None), "__get__")]
 
 
 def content_of(part: object) -> bytes:
@@ -105,11 +118,19 @@ def _values_in(value: object) -> Iterator[object]:
 
 
 def _members_of(part: object) -> list[object] | None:
-    """List a container's items or a model's public fields. Return None for what `hash_values` must get as a whole."""
+    """List a container's items or a model's fields. Return None for what `hash_values` must get as a whole."""
     if isinstance(part, dict):
-        return list(chain.from_iterable(sorted(part.items(), key=lambda item: str(item[0]))))
+        items = (item for item in part.items() if not is_secret(*item))
+        return list(chain.from_iterable(sorted(items, key=lambda item: str(item[0]))))
     if isinstance(part, list | tuple):
         return list(part)
+    fields = _fields_of(part)
+    return None if fields is None else list(fields.values())
+
+
+def _fields_of(part: object) -> dict[str, object] | None:
+    """Return the public fields of a dataclass or a model, except secrets, which may be rotated. Otherwise None."""
     if type(part) is Claim or is_mapped(type(part)) or (names := field_names(part)) is None:
         return None
-    return [getattr(part, name, None) for name in names if not name.startswith("_")]
+    values = {name: getattr(part, name, None) for name in names if not name.startswith("_")}
+    return {name: value for name, value in values.items() if not is_secret(name, value)}

@@ -61,7 +61,9 @@ PROMPT_REMEDY: Final = (
     "deploy has reworded the prompt, restore it and retry."
 )
 OTHER_INPUT: Final = "The agent's run differs from its stored one in its {name}"
-INPUT_REMEDY: Final = f"Code between steps runs again, so read what can vary with task.once. {KEEP_IF_SAME}"
+INPUT_REMEDY: Final = (
+    f"Code between steps runs again, so read what can vary with task.once, and put a key in a SecretStr. {KEEP_IF_SAME}"
+)
 SAME_INPUTS: Final = (
     "The agent {name!r} runs several times with the same prompt, and no JSON value or row in its deps tells those runs "
     "apart. If they have different subjects, a replay could swap their outputs. Name the subject in the prompt."
@@ -74,6 +76,11 @@ TOOL_REMEDY: Final = (
 OTHER_FILE: Final = (
     "In a replay of the agent {name!r}, an attachment has another file id or URL query. If it is another file, the "
     "stored answer is wrong. Upload the file, or sign the URL, with task.once."
+)
+VERDICT_KEPT: Final = (
+    "A validator of the agent {name!r} has decided differently in a replay. Its first verdict counts, but its side "
+    "effects may differ. Read and change its data with current_steps().once. If you have just repaired the "
+    "validator, there is nothing to do: it judges the model's next output."
 )
 OUTPUT_CHANGED: Final = (
     "A validator of the agent {name!r} has returned a different output in a replay, and the task continues with that "
@@ -294,12 +301,13 @@ class _AgentRun:
         return verdict.output
 
     def _settle(self, step_name: str, verdict: Verdict, first: dict[str, Any]) -> Any:
-        """Return the new output with a warning if both verdicts accept it, or else repeat the first verdict."""
+        """Warn that the verdicts differ. Return the new output if both accept it, or else repeat the first verdict."""
         # What the validators added to the first output may name a row, a file or a link that is gone.
         if verdict.accepts_like(first):
             _stored_steps().note_difference(step_name)
             warn_once(OUTPUT_CHANGED.format(name=self.agent_name))
             return verdict.output
+        warn_once(VERDICT_KEPT.format(name=self.agent_name))
         return self._repeat(verdict, first)
 
     def _repeat(self, verdict: Verdict, first: dict[str, Any]) -> Any:

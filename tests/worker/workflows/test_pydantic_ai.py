@@ -6,7 +6,7 @@ import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
 from types import SimpleNamespace
 from typing import Annotated
@@ -958,7 +958,14 @@ class Findings:
     now: datetime
 
 
-@pytest.mark.parametrize("kind", [Findings, SimpleNamespace, dict])
+class ClassDefaults:
+    count = 0
+
+    def __init__(self, sources, **_):
+        self.sources = sources
+
+
+@pytest.mark.parametrize("kind", [Findings, SimpleNamespace, ClassDefaults, dict])
 def test_11_35_a_replay_restores_what_tools_have_changed_in_deps(shop, ai, kind):
     agent = with_tools(ai, ai.agent(("add", {}), ("add", {}), ("approve", {})))
 
@@ -1155,3 +1162,24 @@ def test_11_35_deps_may_change_while_no_call_of_the_run_is_stored(shop, ai):
         return (await agent.run("Go.", deps={"balance": len(ai.events)})).output
 
     assert (finished(shop, handler).result, shop.overview().attention) == ("Go.", ())
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("replayed", "reason"),
+    [
+        ({"customer": 7, "api_key": "second"}, None),
+        ({"region": "eu", "customer": 7}, None),
+        ({"customer": 8, "api_key": "first"}, "differs from its stored one in its deps.customer"),
+    ],
+)
+def test_11_35_a_deploy_may_rotate_a_key_in_deps_and_change_their_fields(shop, ai, replayed, reason):
+    agent = answering(ai, str)
+
+    async def handler(_, task):
+        values = replayed if ai.events else {"customer": 7, "api_key": "first"}
+        await agent.run("Go.", deps=make_dataclass("Deps", values)(**values))
+        return await task.ask("boss", "Done?")
+
+    task = finished(shop, handler)
+    assert task.result == "yes" if reason is None else reason in task.reason
