@@ -1,5 +1,7 @@
 """A worker serves the database to which its App sends, or warns that it does not (clause 4.32)."""
 
+import shutil
+
 import pytest
 
 from recovery import Queue, migrate
@@ -30,6 +32,8 @@ def work(command, tmp_path):
     command.environment |= {"RECOVERY_URL": None, DATA_VARIABLE: str(tmp_path)}
 
     def run(*flags, dotenv=None, options=None, source=("--app", "shop:app"), **environment):
+        # Python would reuse the bytecode of a module of the same size that was written in the same second.
+        shutil.rmtree(command.folder / "__pycache__", ignore_errors=True)
         (command.folder / "shop.py").write_text(SHOP.format(dotenv=dotenv or {}, options=options or {}))
         ran = command.run("work", *source, "--drain", *flags, **environment)
         assert ran.code == 0, ran
