@@ -34,7 +34,7 @@ from recovery import (
 from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable, run_claimable_async, run_request, sent
 from recovery.worker import EmbeddedWorker, Worker
-from tests.plugins.commands import PATIENCE_SECONDS, wait_for
+from tests.plugins.commands import PATIENCE_SECONDS, SHORT_LEASE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
@@ -714,6 +714,28 @@ def test_4_42_a_cancelled_task_keeps_its_key_while_its_call_goes_on(live_queue, 
     first, _, successor = live_queue.send_all(double.using(key=f"k{item % 2}").message([item]) for item in range(3))
     run_claimable(live_queue, way.app)
     assert column(live_queue, "state") == ["cancelled", "done", "done"]
+
+
+@pytest.mark.slow
+@not_async
+def test_4_42_a_call_is_not_interrupted_while_one_task_needs_it(open_queue, way):
+    queue = open_queue(principal="shop", clock=None, lease_seconds=SHORT_LEASE_SECONDS, backoff=600)
+
+    def wait_for_a_renewal():
+        lease_until = queue.task(other_id).lease_until
+        wait_for(lambda: handlers.should_stop() or queue.task(other_id).lease_until != lease_until)
+
+    def cancel_and_wait(numbers):
+        queue.cancel(first_id)
+        # The first renewal may have begun before the cancel. The second shows it to the worker, which then reacts.
+        for _ in range(3):
+            wait_for_a_renewal()
+        assert not handlers.should_stop()
+
+    calls = []
+    first_id, other_id = send_each(queue, doubling(way, calls, cancel_and_wait, permanent=AssertionError), range(2))
+    run_claimable(queue, way.app)
+    assert (calls, column(queue, "state")) == ([[0, 1]], ["cancelled", "done"])
 
 
 @plain
