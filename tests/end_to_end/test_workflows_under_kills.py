@@ -51,7 +51,7 @@ case $payload in
 esac
 case $payload in '{"part"'*) echo "$payload"; exit;; esac
 
-plan=$(recovery once -- printf '{"part": "%s"}\n' "$name api $$" "$name page $$")
+plan=$(recovery once -- sh -c 'printf "{\"part\": \"%s\"}\n" "$1 api $$" "$1 page $$"' sh "$name")
 parts=$(echo "$plan" | recovery call code --each -)
 if [ "$(recovery ask boss "Publish $name?" yes no)" = no ]; then
     echo "not published"
