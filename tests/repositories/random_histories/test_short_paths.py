@@ -207,3 +207,16 @@ def test_9_17_both_paths_leave_the_same_tables(histories, monkeypatch):
         monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
         assert with_short_paths == long.step(), f"step {number}"
     assert short.queue.counts().ended["done"] > 30
+
+
+@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("start", [{}, {"delay": 5}, {"run_at": ManualClock().now + 5}], ids=["now", "delay", "run_at"])
+def test_9_17_both_paths_plan_the_same_deletion_of_a_task_with_a_key(histories, monkeypatch, start):
+    """A later send can replace such a task, which then ends before its time."""
+    rows = []
+    for history, switch in zip(histories, ("on", "off"), strict=True):
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, switch)
+        for number in range(2):  # A connection's first write uses no stored function.
+            history.calls.receive(envelope(str(number), key=f"key {number}", keep=60, **start), AUTH)
+        rows.append(sorted(history.connection.exec_driver_sql(TABLES).scalars()))
+    assert rows[0] == rows[1]
