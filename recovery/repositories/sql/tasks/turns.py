@@ -172,11 +172,11 @@ class TurnSql(Sql):
 
 
 def count_claimable(unit: Unit, queue: str, tenants: list[str]) -> dict[str, int]:
-    """Count the claimable tasks of those of these tenants that have any, without reading the other tenants' groups."""
+    """Count the claimable tasks of those of these tenants that have any."""
     if not tenants:
         return {}
-    groups = json.dumps([DELAYED_GROUP, *map(_group_of, tenants)])
-    rows = Sql(unit).execute(_claimable_counts(unit.settings.tables), of_queue=queue, groups=groups)
+    # All tenants are counted. Given a list of them, PostgreSQL may compare each task with each name.
+    rows = Sql(unit).execute(_claimable_counts(unit.settings.tables), of_queue=queue)
     counts = {row.tenant: row.total for row in rows}
     return {tenant: counts[tenant] for tenant in tenants if tenant in counts}
 
@@ -271,14 +271,12 @@ def _waiting_tenants(tables: Tables) -> sa.Executable:
 
 @cache
 def _claimable_counts(tables: Tables) -> sa.Executable:
-    """Build the query that counts the claimable tasks in `:groups` by tenant."""
+    """Build the query that counts a queue's claimable tasks by tenant."""
     tasks: Any = tables.tasks.alias("t")
     rows = sa.select(tasks.c.tenant, sa.func.count().label("total")).where(
         in_state(tasks, states.PENDING),
         tasks.c.seen_available_at.is_not(None),
         tasks.c.queue == QUEUE,
-        is_any(turn_priority(tasks), sa.select(each_priority()).scalar_subquery()),
-        is_any(turn_group(tasks), sa.select(_listed_groups().c.value).scalar_subquery()),
         unindexed_number(tasks.c.available_at) <= NOW_ONCE,
     )
     return rows.group_by(tasks.c.tenant)
