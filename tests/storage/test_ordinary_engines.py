@@ -6,6 +6,7 @@ import os
 import sqlite3
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -209,6 +210,27 @@ def test_9_32_a_write_needs_the_lock(engine, level, statement):
             connection.exec_driver_sql(statement)
 
 
+@only_sqlite
+def test_9_32_no_other_thread_uses_a_connection_that_is_writing(engine):
+    """Since SQLite 3.53, that freezes the process if a query calls a Python function, as `regexp_match` does."""
+    was_used = threading.Event()
+
+    class Observed(sqlite3.Connection):
+        @property
+        def in_transaction(self):
+            if threading.current_thread() is not threading.main_thread():
+                was_used.set()
+            return super().in_transaction
+
+    observed = sa.create_engine(engine.url, connect_args={"factory": Observed}, poolclass=sa.NullPool)
+    by_app(observed)
+    with observed.begin() as connection:
+        connection.exec_driver_sql("INSERT INTO orders VALUES (1)")
+        assert not was_used.wait(0.3)
+        assert is_locked(engine)
+
+
+@only_linux
 @only_sqlite
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_9_32_the_lock_is_released_when_the_driver_ends_the_transaction(engine, end):

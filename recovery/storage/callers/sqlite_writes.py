@@ -90,7 +90,7 @@ def _run_statement(run: Callable[..., None], known_writes: set[int], cursor: Any
                 _join_late(connection, driver, has_written=needs_lock)
         finally:
             if write_lock.locked_log(driver) is not None:
-                watcher.release_after_transaction(driver)
+                watcher.release_after_transaction(driver, info.get(locks.FILES))
 
 
 def _join_late(connection: sa.Connection, driver: Any, *, has_written: bool) -> None:
@@ -196,6 +196,9 @@ class Watcher:
     """Releases the write lock of a transaction that has ended without SQLAlchemy, such as by the driver's `commit()`.
 
     The driver does not report that moment. So a thread polls, for as long as any connection holds the lock.
+
+    The thread asks a connection only once SQLite's own lock is free, which only Linux can tell. Since SQLite 3.53, the
+    question waits for a running statement while it holds the GIL, which a Python function in that statement needs.
     """
 
     def __init__(self) -> None:
@@ -204,16 +207,18 @@ class Watcher:
     def reset(self) -> None:
         """Forget all connections, and the thread, as a forked child must."""
         self._guard = threading.RLock()  # The garbage collector may roll a connection back in any thread.
-        self._drivers: dict[int, Any] = {}
+        self._drivers: dict[int, tuple[Any, locks.LockedFiles]] = {}
         self._is_running = False
 
-    def release_after_transaction(self, driver: Any) -> None:
+    def release_after_transaction(self, driver: Any, files: locks.LockedFiles | None) -> None:
         """Release a connection's lock now, or watch for the end of its transaction. Call this after a statement."""
         if _has_ended(driver):
             write_lock.unlock(driver)
             return
+        if files is None or not locks.SUPPORTED:
+            return
         with self._guard, suppress(RuntimeError):  # There are too many threads, or the interpreter is ending.
-            self._drivers[id(driver)] = driver
+            self._drivers[id(driver)] = (driver, files)
             if not self._is_running:
                 start_new_thread(self._watch, ())
                 self._is_running = True
@@ -228,9 +233,11 @@ class Watcher:
         while True:
             sleep(WATCH_SECONDS)
             with self._guard:
-                for driver in filter(_has_ended, list(self._drivers.values())):
-                    write_lock.unlock(driver)
-                    self._drivers.pop(id(driver), None)
+                for driver, files in list(self._drivers.values()):
+                    # A free lock alone is no proof, because SQLite may have lost it.
+                    if locks.has_no_writer(files) and _has_ended(driver):
+                        write_lock.unlock(driver)
+                        self._drivers.pop(id(driver), None)
                 if not self._drivers:
                     self._is_running = False
                     return
