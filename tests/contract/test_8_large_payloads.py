@@ -302,8 +302,9 @@ def test_2_4_send_all_stores_long_payloads_in_several_statements_but_in_order_an
         if getattr(statement, "table", None) is TABLES.inbox:
             inserts.append(statement)
 
-    sa.event.listen(queue.engine, "before_execute", keep)
-    acks = queue.send_all(messages)
+    with queue.engine.begin() as connection:
+        sa.event.listen(connection, "before_execute", keep)
+        acks = queue.on(connection).send_all(messages)
     assert len(inserts) == 5
     assert [ack.duplicate for ack in acks] == [user == 3 for user in range(7)]
     assert [claim.payload["user"] for claim in queue.claim_batch("w", 10)] == [3, 0, 1, 2, 4, 5, 6]

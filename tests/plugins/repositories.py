@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import recovery
-from recovery import Busy, Queue, Receiver
+from recovery import Busy, Fenced, Queue, Receiver
 from recovery.storage.database import Database
 
 VARIABLE = "RECOVERY_TEST_REPOSITORIES"
@@ -45,7 +45,11 @@ class PlainApplication:
 
     def call(self, kind, settings, method, arguments, options):
         with self._engine.begin() as connection:
-            return getattr(getattr(recovery, kind)(connection, settings), method)(*arguments, **options)
+            try:
+                return getattr(getattr(recovery, kind)(connection, settings), method)(*arguments, **options)
+            except Fenced:  # The call may have noted that a cancelled task has stopped (5.15).
+                connection.commit()
+                raise
 
     def close(self):
         self._engine.dispose()
@@ -66,7 +70,11 @@ class AsyncApplication:
         async def call():
             async with self._engine.begin() as connection:
                 repository = getattr(recovery, f"Async{kind}")(connection, settings)
-                return await getattr(repository, method)(*arguments, **options)
+                try:
+                    return await getattr(repository, method)(*arguments, **options)
+                except Fenced:
+                    await connection.commit()
+                    raise
 
         return self._run(call())
 
