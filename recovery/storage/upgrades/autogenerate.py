@@ -58,7 +58,8 @@ def hide_queue(comparison: AutogenContext, prefix: str, schema: str | None) -> N
             return True
         if name in names:
             # A model may map or reflect the queue's table. One with other columns was meant to be a table of its own.
-            if not {column.name for column in table.columns} <= _column_names(comparison.inspector, name, schema):
+            known = _column_names(comparison.inspector, tables, name, schema)
+            if not {column.name for column in table.columns} <= known:
                 raise Misconfigured(SAME_NAME.format(name=name))
             return False
         if is_dropped and revision > VERSION and name.startswith(prefix):
@@ -213,9 +214,11 @@ def _former_names(tables: Tables) -> list[str]:
     return [tables.prefix + name for name in first_release.DROPPED]
 
 
-def _column_names(inspector: sa.Inspector, table: str, schema: str | None) -> set[str]:
-    columns = inspector.get_columns(table, schema) if inspector.has_table(table, schema) else []
-    return {column["name"] for column in columns}
+def _column_names(inspector: sa.Inspector, tables: Tables, name: str, schema: str | None) -> set[str]:
+    """Return the columns that one of the queue's tables has now, or will have after an upgrade."""
+    stored = inspector.get_columns(name, schema) if inspector.has_table(name, schema) else []
+    upgraded = tables.metadata.tables[name].columns if name in tables.metadata.tables else ()
+    return {column["name"] for column in stored} | {column.name for column in upgraded}
 
 
 def _readable_revision(connection: sa.Connection, tables: Tables, schema: str | None) -> str:

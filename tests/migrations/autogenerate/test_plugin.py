@@ -108,6 +108,15 @@ def test_9_13_models_that_map_our_tables_change_nothing(database_url, backend, o
         assert changes(database_url, model("tasks", "number", "state", schema=schema), **options) == []
 
 
+@pytest.mark.slow
+def test_9_13_models_may_map_columns_that_the_next_upgrade_adds(database_url, new_database):
+    reflected = sa.MetaData()
+    reflected.reflect(plain_engine(database_url))
+    older = new_database()
+    samples.load("0.2.0", older)
+    assert changes(older, reflected) == []
+
+
 def test_9_13_a_model_that_needs_one_of_our_names_is_refused(database_url):
     """Hiding it would leave the model without its table."""
     with pytest.raises(Misconfigured, match=r"Your table tasks .* Rename it"):
