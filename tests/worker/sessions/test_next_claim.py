@@ -118,7 +118,7 @@ def test_4_26_a_claim_that_fails_in_a_stored_function_costs_no_attempt(shop, dat
     assert WARM + 1 not in claimed
 
 
-@pytest.mark.parametrize("payload", ["{", "[" * 2000 + "]" * 2000], ids=["corrupt", "too deep for Python"])
+@pytest.mark.parametrize("payload", ["{", "[" * 200_000 + "]" * 200_000], ids=["corrupt", "too deep for Python"])
 def test_4_26_a_next_task_with_an_unreadable_payload_fails_at_once(shop, payload):
     @shop.task(max_attempts=1)
     def reward(session, order_id: int):
