@@ -60,6 +60,8 @@ def batch_shop() -> recovery.App:
 def same_handler_shop() -> recovery.App:
     """Return an App for the handler that BENCH_HANDLER describes."""
     kind, slots, gets_session = json.loads(os.environ["BENCH_HANDLER"])
+    # The async engine connects with its own function, so the queue needs an explicit sslmode. This is libpq's default.
+    os.environ.setdefault("PGSSLMODE", "prefer")
     app = recovery.App(url=URL, principal="shop")
     if gets_session:
         app.task(name="confirm", session=session_factory(kind, URL, slots))(handler_with_session(kind, TASKS))
