@@ -44,15 +44,15 @@ def lock_seconds() -> float:
 
 
 def as_lock_wait(take_lock: Callable[..., object]) -> Callable[..., None]:
-    """Return the function, with its time added to `lock_seconds`."""
+    """Return the function, with its time added to `lock_seconds`. A wait inside of another counts only once."""
 
     @wraps(take_lock)
     def timed(*arguments: Any) -> None:
-        started = time.monotonic()
+        started, waited = time.monotonic(), _waits.seconds
         try:
             take_lock(*arguments)
         finally:
-            _waits.seconds += time.monotonic() - started
+            _waits.seconds = waited + time.monotonic() - started
 
     return timed
 
