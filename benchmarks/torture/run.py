@@ -72,7 +72,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         deletions.prepare(tables, actors.SENDER)
         possible = {
             "status": partial(_print_status, tables),
-            "tenant": partial(pauses.pause_a_tenant, tables, log),
+            "tenant": partial(pauses.pause_a_tenant, tables, log, folder),
             "terminate": None if database.is_sqlite else partial(terminate_sessions, tables),
             "crash": database.crash,
             "full": partial(fill, small_disk) if small_disk else None,
