@@ -1,6 +1,5 @@
 """The examples of docs/database/ give the true answer at real size. `conftest.py` says how they are run."""
 
-import re
 import shutil
 import subprocess
 
@@ -9,7 +8,7 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 import recovery
-from tests.docs.guides.examples import BAD, COUNT, NUMBERS, PAGES, PER_TENANT, SESSION, TENANTS, example, replaced
+from tests.docs.guides.examples import BAD, COUNT, NUMBERS, PER_TENANT, SESSION, TENANTS, example, replaced
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
@@ -33,17 +32,14 @@ def test_the_flask_store_adds_each_reward_once(project):
     assert dict(rows) == {10: COUNT - TENANTS, 10 + 10 * PER_TENANT: TENANTS}
 
 
-def test_the_row_lock_of_the_third_rule_loses_no_update(project):
-    lock = re.search(r"`(session\.get_one\(.*?)`", PAGES["sqlalchemy"].read_text())[1]
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_value_that_is_computed_from_a_shared_row_loses_no_update(project, locks):
     function = f"""
         @jobs.task(session=True)
         def add_points(session, order_id):
-            {lock}.points += 10
+            session.get_one(Order, order_id, with_for_update={locks}).points += 10
 
-        site = create_app()
-        jobs.around(site.app_context)
-        with site.app_context():
-            recovery.prepare_engine(db.engine, for_update=True)
+        jobs.around(create_app().app_context)
     """
     project.save("store", example("sqlalchemy", "# store.py"), function)
     project.sql('CREATE TABLE "order" (id integer PRIMARY KEY, points integer)')

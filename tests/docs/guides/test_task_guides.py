@@ -74,7 +74,7 @@ def test_no_report_says_processing_for_ever(project):
     for number in NUMBERS[::100]:
         project.sql(f"UPDATE reports SET run = 2 WHERE id = {number}")
         reports.build.send(number, 2)
-    project.work("--app reports:app --drain")
+    project.work("--app reports:app --pause-after 0")
     project.wait()
     wait_for(lambda: project.queue.count_tasks(queue="default.abandoned") == len(BAD) + len(NUMBERS[::50]))
     project.finish(failed=len(BAD))
@@ -202,7 +202,7 @@ def test_batches_share_rows_and_only_bad_orders_fail(project):
     project.sql("INSERT INTO orders VALUES (:id, 'new')", [{"id": number} for number in NUMBERS])
     lists = [[number, COUNT - 1 - number % TENANTS] for number in NUMBERS]
     acks = project.queue.send_all(map(orders.confirm.message, lists))
-    project.work("--app orders:app --drain")
+    project.work("--app orders:app --pause-after 0")
     project.finish(failed=len(BAD))
     expected = [None if ids[0] in BAD else [f"Order {number} is confirmed." for number in ids] for ids in lists]
     assert project.results(acks) == expected
@@ -226,7 +226,7 @@ def test_each_good_text_gets_its_own_vector(project):
     """
     jobs = project.load("jobs", APP, provider, example("batches", "def embed"))
     project.queue.send_all(jobs.embed.message([str(number)], model="small") for number in NUMBERS)
-    project.work("--app jobs:app --drain")
+    project.work("--app jobs:app --pause-after 0")
     project.finish(failed=len(BAD))
     texts = ["A first text", *(str(number) for number in NUMBERS if number not in BAD)]
     stored = {pair for rows in notes("vectors") for pair in rows.items()}
