@@ -44,7 +44,7 @@ def lock_seconds() -> float:
 
 
 def as_lock_wait(take_lock: Callable[..., object]) -> Callable[..., None]:
-    """Return the function, with its time added to `lock_seconds`. A wait inside of another counts only once."""
+    """Wrap a function so that its time is added to `lock_seconds`. Nested calls are counted only once."""
 
     @wraps(take_lock)
     def timed(*arguments: Any) -> None:

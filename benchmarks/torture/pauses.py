@@ -25,7 +25,7 @@ STORED_PAUSE = "stored_pause"
 
 
 def pause_a_tenant(tables: Tables, log: FaultLog, folder: Path) -> None:
-    """Pause a tenant of the limited queue for a while, and send it a task that would start but for the pause."""
+    """Pause a tenant of the limited queue for a while, and send it a task that only the pause holds back."""
     tenant = random.choice(TENANTS)
     name = f"pause-{uuid.uuid4()}"
     payload = {"message": name, "text": "", "takes_steps": False}
