@@ -44,14 +44,9 @@ class Credits:
     cents: dict[int, int]
 
 
-ENCODES_A_BARE_SECRET = pytest.mark.skipif(
-    not hasattr(SecretStr, "__pydantic_serializer__"), reason="with this pydantic, it is refused like any other object"
-)
 DAMAGED = [
     ([Account(password="c4n4ry")], "the SecretStr at result[0].password"),
-    pytest.param(
-        SecretStr("c4n4ry"), "the SecretStr at result. Put it in a model's field", marks=ENCODES_A_BARE_SECRET
-    ),
+    (SecretStr("c4n4ry"), "the SecretStr at result. Put it in a model's field"),
     ({7: 1500}, "the type of the int keys at result."),
     ({"c4n4ry": Credits({7: 1})}, "int keys at result[...].cents"),
     ({date(2030, 1, 2): 1}, "date keys"),
