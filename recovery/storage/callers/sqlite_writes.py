@@ -29,7 +29,6 @@ from recovery.storage.backends.sqlite.drivers import (
     fetch_all,
     in_transaction,
     path_of,
-    sleep_of,
 )
 from recovery.storage.callers.write_patterns import COMMENTS, NEEDS_SQLITE_TRANSACTION
 from recovery.storage.forks import call_after_fork
@@ -181,7 +180,7 @@ def lock(connection: sa.Connection, try_sqlite_lock: Callable[[], bool]) -> None
         execute(driver, "PRAGMA busy_timeout = 0")
         with suppress(Unavailable):  # The database was deleted, so there is nothing left to protect.
             path = connection.info[PATH]
-            write_lock.lock(driver, path, timeout_ms / 1000, lambda _: try_sqlite_lock(), sleep_of(connection))
+            write_lock.lock(driver, path, timeout_ms / 1000, lambda _: try_sqlite_lock(), connection.dialect.is_async)
     except Busy:
         error: Any = connection.dialect.loaded_dbapi.OperationalError("database is locked")
         error.sqlite_errorcode = BUSY
