@@ -52,6 +52,9 @@ def test_4_17_runs_of_bad_records_and_outages(shop, clock, start, kind, workers,
         while shop.has_open():
             billing.send()
             fleet.live(20)
+        for _ in range(workers):  # A bad record may have failed last, and only a success ends its pause.
+            billing.send()
+            fleet.live()
 
         fleet.live(600, tick_seconds=600)  # The workers forget the bad records.
         billing.error = ConnectionError
