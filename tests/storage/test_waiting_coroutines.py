@@ -44,7 +44,7 @@ async def commit(connection, number):
 
 
 async def start_waiting(connection, number):
-    """Start to commit a row, and return its asyncio task once that has asked for the lock."""
+    """Insert and commit a row in a new asyncio task. Return that task as soon as it waits for the lock."""
     driver = connection.sync_connection.connection.dbapi_connection
     task = asyncio.create_task(commit(connection, number))
     while write_lock.locked_log(driver) is None and not task.done():
@@ -90,7 +90,7 @@ def test_9_32_the_time_in_line_counts_towards_the_busy_timeout(run, timeout_ms):
 
 
 def test_9_32_the_line_does_not_hold_up_a_transaction_that_began_on_the_driver(run):
-    """The first in line waits for SQLite's own lock, which that transaction has."""
+    """Such a transaction already holds SQLite's own lock, so the coroutine ahead of it must let it pass."""
 
     async def main(holder, other):
         await holder.sync_connection.connection.driver_connection.execute("INSERT INTO orders VALUES (0)")
