@@ -21,9 +21,11 @@ from recovery.storage.callers.execution_options import set_plain_options
 
 
 class ReceiptRepository(RepositoryBase):
-    """Stores the receipts of replies in your transaction, so that each reply takes effect once."""
+    """Stores the receipts of replies and events in your transaction, so that each takes effect once."""
 
-    def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
+    def accept(
+        self, reply_id: str, payload: str, apply: Apply | None = None, *, consumer: str | None = None
+    ) -> Receipt:
         """Store a reply, and call `apply(connection, reply_id, payload)`. If `apply` raises, nothing is stored.
 
         The callback `apply` must write through its connection argument, and must not commit. For a duplicate reply, it
@@ -31,24 +33,27 @@ class ReceiptRepository(RepositoryBase):
 
         To use your own session instead, omit `apply`. Then act on the reply unless it is a duplicate, and commit.
 
-        Raises PayloadCollision if the id is already stored with a different payload.
+        Each `consumer` has its own receipts. The default is the principal, or else "default".
+
+        Raises PayloadCollision if the consumer has accepted the id with a different payload. Without `consumer`, it is
+        also raised if only another consumer has accepted the id, because that may be a former name of this one.
         """
         apply = _wrap_schema_errors(apply)
         units = self._units
         by_index = apply is None and units.combines_statements()
         return units.write(
-            lambda unit: EffectSql(unit).accept(reply_id, payload, apply),
+            lambda unit: EffectSql(unit).accept(reply_id, payload, apply, consumer),
             repeatable=True,
             by_index=by_index,
             at_any_level=True,
         )
 
-    def seen(self, reply_id: str) -> bool:
-        """Return whether a receipt is stored for this reply."""
-        return self._units.read(lambda unit: EffectSql(unit).seen(reply_id), by_index=True)
+    def seen(self, reply_id: str, *, consumer: str | None = None) -> bool:
+        """Return whether a consumer has accepted this id. `consumer` and its PayloadCollision are as in `accept`."""
+        return self._units.read(lambda unit: EffectSql(unit).seen(reply_id, consumer), by_index=True)
 
     def effect_count(self) -> int:
-        """Return how many distinct replies have been accepted, not counting those whose receipts were deleted."""
+        """Return how many distinct ids any consumer has accepted, not counting those whose receipts were deleted."""
         return self._units.read(lambda unit: EffectSql(unit).effect_count())
 
 

@@ -25,6 +25,7 @@ BOOKKEEPING: Final = frozenset(
         *("tasks.first_due_at", "task_steps.taken_at", "task_schedules.declared_at"),
         *("tokens.rate_used", "tokens.rate_used_at", "tasks.seen_available_at", "task_limits.last_turns"),
         *("tasks.chunks", "task_steps.has_details", "task_excerpts"),
+        "receipts.consumers",  # Without it, a receipt counts for all consumers.
     }
 )
 """The tables and columns that hold nothing that a user has stored."""

@@ -208,7 +208,8 @@ class RetentionSql(Sql):
         if not ids:
             return None
         among = is_among(receipts.c.reply_id, "ids", is_one=len(ids) == 1)
-        self.execute(sa.delete(receipts).where(among), **among_parameter("ids", ids))
+        # Check the age again, because another consumer may have accepted one of the ids meanwhile.
+        self.execute(sa.delete(receipts).where(among, is_old), **among_parameter("ids", ids))
         return str(ids[-1])
 
     def end_claims(self) -> None:
