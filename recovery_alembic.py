@@ -1,7 +1,7 @@
 """An Alembic plug-in that keeps autogenerate away from recovery's tables, with no line in `env.py`.
 
 Every `import alembic` loads this module, while Alembic itself is only partly imported. So it lives outside the package
-`recovery`, which it imports only for a database that has a queue.
+`recovery`, which it imports only for a database that has a queue, or beside alembic-utils.
 """
 
 from __future__ import annotations
@@ -29,6 +29,10 @@ def setup(plugin: Plugin) -> None:
 def _hide_queues(comparison: AutogenContext, _operations: object, schemas: set[str | None]) -> PriorityDispatchResult:
     from alembic.util import PriorityDispatchResult
 
+    if "alembic_utils" in sys.modules:  # It compares functions, also in schemas that are not among `schemas`.
+        from recovery.storage.upgrades.autogenerate import hide_routines
+
+        hide_routines(comparison)
     for schema in schemas:
         names = set(comparison.inspector.get_table_names(schema))
         # If the running Alembic keeps its own revision in a queue's version table, it is migrating that queue.

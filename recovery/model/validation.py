@@ -16,6 +16,7 @@ from typing import Any, Final, TypeGuard
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model.encoding.canonical import stored_json
 from recovery.model.encoding.conversion import Conversion, is_model
+from recovery.model.encoding.sizes import least_size
 from recovery.model.messages import DEFAULT_QUEUES, as_seconds
 
 KEY_BYTES_MAX: Final = 128
@@ -138,7 +139,7 @@ def encoded_json(
     Raises InvalidEnvelope if it contains unsupported types, or exceeds the size or depth limits (clauses 2.3 and 2.4).
     """
     if value is not None and _check_json(value, field, bytes_max, values_max):
-        value = without_models(value, field, is_payload=is_payload)
+        value = without_models(value, field, bytes_max, is_payload=is_payload)
         if _check_json(value, field, bytes_max, values_max):
             raise too_many_values(field, field, values_max)
     text = stored_json(value)
@@ -149,14 +150,18 @@ def encoded_json(
     if size_bytes is None:  # Raise outside the `except` block, so that `__context__` does not expose the text.
         raise _refusal(field, "must not contain lone surrogates")
     if size_bytes > bytes_max:
-        raise _too_large(field, bytes_max)
+        raise too_large(field, bytes_max)
     return text
 
 
-def _too_large(field: str, bytes_max: int) -> RecoveryError:
+def too_large(field: str, bytes_max: int) -> RecoveryError:
+    """Return the error for a value whose JSON has too many bytes."""
     remedy = ". Raise the setting json_bytes_max, or put the data in an object store and pass its key"
-    is_setting = field in ("payload", "result")
-    return _refusal(field, f"must have at most {bytes_max} bytes as JSON{remedy if is_setting else ''}", bytes_max)
+    if bytes_max == JSON_BYTES_CEILING:
+        remedy = ", which is the highest json_bytes_max. Put the data in an object store, and pass its key"
+    elif field not in ("payload", "result"):
+        remedy = ""
+    return _refusal(field, f"must have at most {bytes_max} bytes as JSON{remedy}", bytes_max)
 
 
 def too_many_values(subject: str, field: str, values_max: int = JSON_VALUES_MAX) -> InvalidEnvelope:
@@ -165,8 +170,10 @@ def too_many_values(subject: str, field: str, values_max: int = JSON_VALUES_MAX)
     return InvalidEnvelope(f"{subject} must have at most {values_max} values. {remedy}", field=field, limit=values_max)
 
 
-def without_models(value: object, field: str, *, is_payload: bool = False) -> Any:
+def without_models(value: object, field: str, bytes_max: int, *, is_payload: bool = False) -> Any:
     """Return a copy of a value in which pydantic models and dataclasses are converted to plain JSON values."""
+    if least_size(value).text_bytes > bytes_max:
+        raise too_large(field, bytes_max)
     return Conversion(field, JSON_VALUES_MAX, must_arrive=is_payload).plain(value, JSON_DEPTH_MAX)
 
 
@@ -194,7 +201,7 @@ def _check_json(value: object, field: str, bytes_max: int, values_max: int) -> b
             if count + len(members) > values_max:
                 raise too_many_values(field, field, values_max)
         if characters > bytes_max:
-            raise _too_large(field, bytes_max)
+            raise too_large(field, bytes_max)
         if not members:
             return False
         level = members

@@ -23,6 +23,7 @@ from recovery.repositories.sql.retention.early_deletion import EarlyDeletionSql
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.short_ids import short_id
+from recovery.storage.backends.postgresql import ownership
 from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.backends.sqlite.checkpoints import can_lose_commits
@@ -32,6 +33,7 @@ from recovery.storage.database import missing_columns
 from recovery.storage.moves import marks
 from recovery.storage.schema import Tables, in_state
 from recovery.storage.settings import Settings
+from recovery.storage.upgrades import stored_functions
 
 FREE_BYTES: Final = {"error": 50 * 1024**2, "warning": 1024**3}
 CLOCK_SECONDS: Final = 5.0
@@ -72,6 +74,10 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
         for name in missing:
             yield Finding("error", f"The column {name} is missing.", "recovery restore, with a backup")
         return  # The remaining checks would fail without these columns.
+    if connection.dialect.name == "postgresql" and (finding := _check_owners(connection, settings.tables)):
+        yield finding
+        if finding.severity == "error":
+            return  # The remaining checks would fail on the table that this role may not read.
     yield from _check_indexes(connection, settings)
     yield from (_check_sqlite if connection.dialect.name == "sqlite" else _check_postgresql)(connection, settings)
     yield from _check_data(connection, settings)
@@ -208,6 +214,35 @@ def _check_postgresql(connection: sa.Connection, settings: Settings) -> Iterator
         qualified = f"{connection.dialect.identifier_preparer.quote_schema(schema)}.{name}" if schema else name
         yield Finding("error", f"The index {name} is not valid, and is not used.", f"REINDEX INDEX {qualified};")
     yield from _check_sequence(connection, settings.tables.inbox)
+    yield from _check_functions(connection, settings.tables)
+
+
+def _check_owners(connection: sa.Connection, tables: Tables) -> Finding | None:
+    if not (strays := ownership.with_other_owner(connection, tables)):
+        return None
+    names = [stray.name for stray in strays if stray.kind == "TABLE"]
+    if len(names) < len(strays):
+        names.append("stored functions")
+    return Finding(
+        "error" if any(stray.is_unreadable for stray in strays) else "warning",
+        f"The queue belongs to {strays[0].queue_owner}, but these have another owner: {', '.join(names)}. "
+        "As an administrator, run:",
+        " ".join(f"ALTER {stray.kind} {stray.name} OWNER TO {stray.queue_owner};" for stray in strays),
+    )
+
+
+def _check_functions(connection: sa.Connection, tables: Tables) -> Iterator[Finding]:
+    cost = "so calls in your own transactions take more round trips"
+    if stored_functions.missing_definitions(connection, tables):
+        sentence = f"Stored functions are missing, {cost}. Migrate as the tables' owner, then restart your programs."
+        yield Finding("warning", sentence, suggested("migrate"))
+    if names := sorted(name for name, is_public in ownership.functions_of(connection, tables).items() if not is_public):
+        yield Finding(
+            "warning",
+            f"PUBLIC may not execute the stored functions, {cost}. They run with their caller's own privileges, so "
+            "their owner can safely allow it. Then restart your programs.",
+            f"GRANT EXECUTE ON FUNCTION {', '.join(names)} TO PUBLIC;",
+        )
 
 
 def _check_sequence(connection: sa.Connection, inbox: sa.Table) -> Iterator[Finding]:

@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import App, InboxRepository, Queue, Settings, migrate, prepare_engine, system
+from recovery import App, InboxRepository, Misconfigured, Queue, Settings, migrate, prepare_engine, system
 from tests.plugins.databases import only_sqlite
 
 only_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs forks and Linux's file locks")
@@ -310,3 +310,45 @@ def test_9_32_a_dropped_engine_leaves_no_log_behind(database_url):
 def test_9_32_a_program_that_exits_leaves_no_log_behind(database_url):
     subprocess.run([sys.executable, "-c", SHOP, database_url], check=True)
     assert not Path(f"{sa.make_url(database_url).database}-wal").exists()
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("statement", "takes_lock"), [("VACUUM INTO '{copy}'", False), ("VACUUM", True), ("PRAGMA wal_checkpoint", True)]
+)
+def test_9_32_a_backup_by_vacuum_into_holds_up_no_writer(engine, tmp_path, statement, takes_lock):
+    by_app(engine)
+    observations = set()
+    with engine.connect() as connection:
+        connection.connection.set_progress_handler(lambda: observations.add(is_locked(engine)), 1)
+        connection.exec_driver_sql(statement.format(copy=tmp_path / "copy.db")).close()
+        connection.connection.set_progress_handler(None, 1)
+    assert max(observations) == takes_lock
+
+
+@only_sqlite
+@pytest.mark.parametrize("pragma", ["PRAGMA journal_mode = DELETE", "pragma main.journal_mode('delete')"])
+def test_9_32_the_only_user_of_a_file_can_leave_wal_mode_and_return(engine, pragma):
+    by_app(engine)
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql(pragma).scalar() == "delete"
+        connection.exec_driver_sql("INSERT INTO orders VALUES (1)")
+        connection.commit()
+        assert connection.exec_driver_sql("PRAGMA journal_mode = WAL").scalar() == "wal"
+        connection.exec_driver_sql("INSERT INTO orders VALUES (2)")
+        connection.commit()
+        connection.exec_driver_sql("INSERT INTO orders VALUES (3)")
+        assert is_locked(engine)
+
+
+@only_sqlite
+@only_linux
+def test_9_32_a_file_that_the_queue_has_open_stays_in_wal_mode_and_protected(engine):
+    by_app(engine)
+    with engine.connect() as connection:
+        connection.exec_driver_sql("PRAGMA busy_timeout = 0")
+        with Queue.open(engine.url), pytest.raises(Misconfigured, match="in a new process"):
+            connection.exec_driver_sql("PRAGMA journal_mode = DELETE")
+        Path(engine.url.database).read_bytes()  # This drops SQLite's own locks.
+        subprocess.run([sys.executable, "-c", VISITOR, engine.url.database], check=True, capture_output=True)
+        assert Path(f"{engine.url.database}-wal").exists()

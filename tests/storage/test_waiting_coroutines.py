@@ -3,16 +3,19 @@
 import asyncio
 import sqlite3
 from contextlib import AsyncExitStack, closing
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
-from recovery import App
+from recovery import App, ManualClock
 from recovery.storage.backends.sqlite import write_lock
 from tests.plugins.databases import only_sqlite
 
 pytestmark = only_sqlite
+SECOND = 0.002
+"""One second of a test, in real seconds."""
 
 
 @pytest.fixture
@@ -43,10 +46,10 @@ async def commit(connection, number):
     await connection.commit()
 
 
-async def start_waiting(connection, number):
+async def start_waiting(connection, number, write=commit):
     """Insert and commit a row in a new asyncio task. Return that task as soon as it waits for the lock."""
     driver = connection.sync_connection.connection.dbapi_connection
-    task = asyncio.create_task(commit(connection, number))
+    task = asyncio.create_task(write(connection, number))
     while write_lock.locked_log(driver) is None and not task.done():
         await asyncio.sleep(0)
     return task
@@ -76,7 +79,7 @@ def test_9_32_a_cancelled_coroutine_leaves_the_line(run, place):
 
 
 @pytest.mark.parametrize("timeout_ms", [0, 20])
-def test_9_32_the_time_in_line_counts_towards_the_busy_timeout(run, timeout_ms):
+def test_9_32_a_line_that_stands_still_times_out(run, timeout_ms):
     async def main(holder, patient, impatient):
         await insert(holder, 0)
         task = await start_waiting(patient, 1)
@@ -87,6 +90,29 @@ def test_9_32_the_time_in_line_counts_towards_the_busy_timeout(run, timeout_ms):
         await task
 
     assert run(main, 3) == [0, 1]
+
+
+def test_9_32_a_line_that_moves_does_not_time_out(run, monkeypatch):
+    """Each writer holds the lock for four of the five seconds that the others may wait."""
+    clock = ManualClock()
+    monkeypatch.setattr(write_lock, "time", SimpleNamespace(monotonic=lambda: clock.now))
+
+    async def write_slowly(connection, number):
+        await insert(connection, number)
+        clock.advance(4 * SECOND)
+        await asyncio.sleep(10 * SECOND)  # The others' timers fire meanwhile.
+        await connection.commit()
+
+    async def main(holder, *others):
+        await insert(holder, 0)
+        tasks = []
+        for number, other in enumerate(others, 1):
+            await other.exec_driver_sql(f"PRAGMA busy_timeout = {round(5000 * SECOND)}")
+            tasks.append(await start_waiting(other, number, write_slowly))
+        await holder.commit()
+        await asyncio.gather(*tasks)
+
+    assert run(main, 5) == list(range(5))
 
 
 def test_9_32_the_line_does_not_hold_up_a_transaction_that_began_on_the_driver(run):

@@ -226,6 +226,8 @@ class ServedApp:
                 return place._replace(url_with_arguments=with_arguments, needs_app=needs_app)
         for engine, _ in engines:
             check_tls(place.url, engine)
+        if app.database.url is not None and app.session is not None and not engines:
+            check_tls(place.url, None)
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:

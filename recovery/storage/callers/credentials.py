@@ -23,6 +23,7 @@ from recovery.errors import Misconfigured, Unavailable
 from recovery.storage.callers import sqlalchemy_internals
 from recovery.storage.callers.certificates import certificates_file
 from recovery.storage.log import warn_once
+from recovery.storage.urls import LOCAL_HOSTS
 
 RENAMED: Final = {"database": "dbname", "timeout": "connect_timeout"}
 ONLY_FOR_THE_APPLICATION: Final = frozenset(
@@ -58,6 +59,10 @@ REFUSED_BY_POOLER: Final = (
 UNKNOWN_TLS: Final = (
     "The queue's URL has no sslmode, and the queue cannot read the TLS settings that your own code may give to your "
     f"engine (creator=, pool=, or a do_connect listener). {REMEDY} If TLS is optional, write sslmode=prefer."
+)
+HIDDEN_ENGINE: Final = (
+    "The queue's URL has no sslmode, and the App cannot see here what the engine of its sessions requires of TLS. "
+    f"{REMEDY} If TLS is optional, write sslmode=prefer."
 )
 LISTENER_FAILED: Final = (
     "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Try again. The "
@@ -107,20 +112,41 @@ def needs_code(engine: sa.Engine) -> bool:
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
 
-def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if the application's engine may require TLS, but recovery's URL has no sslmode."""
-    if "sslmode" in url.query or "PGSSLMODE" in os.environ:
+def check_tls(url: sa.URL, engine: sa.Engine | None) -> None:
+    """Raise Misconfigured if recovery's URL may have weaker TLS than an engine. None stands for an unknown engine."""
+    own_host = str(url.query.get("host") or url.host or os.environ.get("PGHOST", "/"))
+    if own_host.startswith("/") and "hostaddr" not in url.query:  # A Unix socket has no TLS.
+        return
+    has_mode = "sslmode" in url.query or "PGSSLMODE" in os.environ
+    if engine is None:
+        if not has_mode:
+            raise Misconfigured(HIDDEN_ENGINE)
         return
     arguments = sqlalchemy_internals.connect_arguments(engine)
-    options, _ = _for_libpq(engine.dialect, arguments or {})
-    host = options.get("host", engine.url.host)
-    port = options.get("port", engine.url.port)
-    is_same_server = host == url.query.get("host", url.host) and str(port or 5432) == str(url.port or 5432)
-    if is_same_server and options.get("sslmode") in TLS_MODES:
-        raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
+    options = _options_in_url(engine) | _for_libpq(engine.dialect, arguments or {})[0]
+    host = options.get("host")
+    is_same_host = host == own_host or {host, own_host} <= set(LOCAL_HOSTS)
+    is_same_server = is_same_host and options.get("port", "5432") == str(url.query.get("port") or url.port or 5432)
+    # For another server, the URL may choose its own sslmode. One on this computer needs none.
+    if is_same_server or (not has_mode and (is_same_host or own_host not in LOCAL_HOSTS)):
+        _refuse_weaker(url.query, options)
     has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
-    if has_own_code and (is_same_server or host is None):
+    if has_own_code and not has_mode and (is_same_server or host is None):
         raise Misconfigured(UNKNOWN_TLS)
+
+
+def _refuse_weaker(own_options: Mapping[str, Any], engine_options: Mapping[str, Any]) -> None:
+    required = _tls_mode(engine_options)
+    if required in TLS_MODES and _tls_mode(own_options) not in TLS_MODES[TLS_MODES.index(required) :]:
+        own_mode = f"sslmode={own_options['sslmode']}" if "sslmode" in own_options else "no sslmode"
+        raise Misconfigured(f"Your engine requires TLS ({required}), but the queue's URL has {own_mode}. {REMEDY}")
+
+
+def _tls_mode(options: Mapping[str, Any]) -> str:
+    """Return the sslmode that libpq applies with these options."""
+    certificates = options.get("sslrootcert") or os.environ.get("PGSSLROOTCERT")
+    mode = options.get("sslmode") or os.environ.get("PGSSLMODE", "verify-full" if certificates == "system" else "")
+    return "verify-ca" if mode == "require" and certificates else str(mode)
 
 
 def _require_sslmode(options: Mapping[str, Any]) -> None:
@@ -133,7 +159,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     """Make the library's engine connect with the same arguments, such as credentials, as the application's engine.
 
     Passwords can expire, so the application's code that supplies them runs for each new connection. If the user gave
-    recovery a separate URL, the options in that URL take precedence.
+    recovery a separate URL, the options in that URL take precedence, unless its TLS is weaker.
     """
     arguments = sqlalchemy_internals.connect_arguments(engine)
     kept = {"options", *own.url.query} if has_own_url else set()
@@ -160,6 +186,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         except Exception as error:  # The listener may need a request, or the service that issues passwords is down.
             with suppress(own_dialect.loaded_dbapi.OperationalError):  # For example, the URL lacks the password.
                 if "sslmode" in kept:
+                    _refuse_weaker(own_arguments, _for_libpq(dialect, _record_tls_demand(dialect, current))[0])
                     return own_dialect.connect(*positional, **own_arguments)
                 if own.url.database:  # Otherwise, the listener chooses the database.
                     fallback = {name: value for name, value in _marked_copy(arguments).items() if not callable(value)}
@@ -183,6 +210,8 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         for removed in ((arguments or {}).keys() - current.keys()) | {"ssl"}:
             own_arguments.pop(removed, None)
         own_arguments.update({name: value for name, value in options.items() if name not in kept})
+        if has_own_url:
+            _refuse_weaker(own_arguments, options)
         if "server_settings" in current and "options" in own_arguments and not has_own_url:
             return _connect_with_optional_settings(own_dialect, positional, own_arguments)
         return None

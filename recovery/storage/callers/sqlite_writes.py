@@ -19,7 +19,7 @@ from weakref import WeakSet
 
 import sqlalchemy as sa
 
-from recovery.errors import Busy, Unavailable
+from recovery.errors import Busy, Misconfigured, Unavailable
 from recovery.storage.backends.base import BEGIN_OPTION
 from recovery.storage.backends.sqlite import locks, write_lock
 from recovery.storage.backends.sqlite.drivers import (
@@ -29,6 +29,7 @@ from recovery.storage.backends.sqlite.drivers import (
     fetch_all,
     in_transaction,
     path_of,
+    primary_code,
 )
 from recovery.storage.callers.write_patterns import COMMENTS, NEEDS_SQLITE_TRANSACTION
 from recovery.storage.forks import call_after_fork
@@ -41,6 +42,11 @@ ALSO_LOCKS: Final = re.compile(
     rf"(?is){COMMENTS}(?:BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)|VACUUM|PRAGMA\s+(?:\w+\.)?(?:wal_checkpoint|incremental_vacuum))"
 )
 """The statements that write to the file or lock it, but need no transaction."""
+LEAVES_WAL: Final = re.compile(rf"(?is){COMMENTS}PRAGMA\s+(?:main\.)?journal_mode\s*[=(](?!\W*wal)")
+STILL_OPEN: Final = (
+    "The file cannot leave WAL mode while another connection has it open, such as that of recovery's queue. Stop the "
+    "workers, and run this pragma in a new process, before it sends a task. Opening the queue switches the file back."
+)
 WAITED_SECONDS: Final = "recovery.waited_seconds"
 """The key in `connection.info` for how long the connection has last waited for the write lock."""
 MUTEX: Final = "recovery.mutex"
@@ -82,7 +88,10 @@ def _run_statement(run: Callable[..., None], known_writes: set[int], cursor: Any
             needs_lock = is_unlocked and _writes_file(driver, statement, rest[:-1], known_writes)
             if needs_lock and not _lock_at_once(driver, info.get(locks.FILES)) and _has_log(info):
                 _wait_for_lock(connection, driver)
-            run(cursor, statement, *rest)
+            if is_unlocked and not needs_lock and locks.FILES in info and LEAVES_WAL.match(statement):
+                _leave_wal(driver, info, partial(run, cursor, statement, *rest))
+            else:
+                run(cursor, statement, *rest)
             # A connection may be older than the switch to WAL mode, and learn of it only through this statement.
             if locks.FILES not in info and (PATH not in info or _has_log(info)):
                 lock_files(driver, info)
@@ -90,6 +99,19 @@ def _run_statement(run: Callable[..., None], known_writes: set[int], cursor: Any
         finally:
             if write_lock.locked_log(driver) is not None:
                 watcher.release_after_transaction(driver, info.get(locks.FILES))
+
+
+def _leave_wal(driver: Any, info: dict[Any, Any], run_pragma: Callable[[], None]) -> None:
+    """Run a pragma that ends WAL mode. SQLite would take this connection's file locks for those of another user."""
+    if (files := locks.take_files(info)) is not None:
+        locks.unlock_files(files)
+    try:
+        run_pragma()
+    except Exception as error:
+        lock_files(driver, info)
+        if primary_code(error) == BUSY:
+            raise Misconfigured(STILL_OPEN) from error
+        raise
 
 
 def _join_late(connection: sa.Connection, driver: Any, *, has_written: bool) -> None:
@@ -135,8 +157,10 @@ def _writes_file(driver: Any, statement: str, arguments: tuple[Any, ...], known_
         program = fetch_all(driver, f"EXPLAIN {statement}", parameters[0] if type(parameters) is list else parameters)
     except Exception:  # noqa: BLE001 - the statement itself raises the error again
         return False
-    for _, opcode, database, is_write, *_ in program:
-        if opcode in ("Checkpoint", "Vacuum") or (opcode == "Transaction" and database == 0 and is_write):
+    for _, opcode, database, operand, *_ in program:
+        # The second operand is the write flag of `Transaction`, and the target of VACUUM INTO, which only reads.
+        is_write = (opcode == "Transaction" and operand) or (opcode == "Vacuum" and not operand)
+        if opcode == "Checkpoint" or (is_write and database == 0):
             if len(known_writes) >= KNOWN_WRITES_MAX:
                 known_writes.clear()
             known_writes.add(hash(statement))

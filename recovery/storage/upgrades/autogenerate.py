@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -11,6 +12,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.storage import backends
+from recovery.storage.backends.postgresql.functions import NAME_PATTERN
 from recovery.storage.backends.postgresql.migrations import shadowed_names
 from recovery.storage.callers.execution_options import without_schema_map
 from recovery.storage.database import is_unreadable, stored_revision, warn_of_lost_revision
@@ -32,6 +34,8 @@ SAME_NAME: Final = (
     "Your table {name} has a name that recovery needs. Rename it, or give recovery a table_prefix or, on PostgreSQL, a "
     "schema."
 )
+ROUTINE: Final = re.compile(rf"[^(]*\.\w*({NAME_PATTERN}|recovery_moved)(\(|$)")
+"""Matches the name under which alembic-utils compares a stored function, or the trigger that closes a moved queue."""
 IncludeName = Callable[[str | None, Any, Any], bool]
 
 
@@ -69,10 +73,19 @@ def hide_queue(comparison: AutogenContext, prefix: str, schema: str | None) -> N
     alembic_internals.add_filters(comparison, is_included_name, is_included_object)
 
 
+def hide_routines(comparison: AutogenContext) -> None:
+    """Leave the functions and triggers of all queues out of a running comparison."""
+    alembic_internals.add_filters(comparison, lambda name, type_, _: not _is_routine(name, type_), lambda *_: True)
+
+
+def _is_routine(name: str | None, type_: str) -> bool:
+    return type_ in ("function", "trigger") and ROUTINE.match(name or "") is not None
+
+
 def alembic_filter(
     *table_prefixes: str, schema: str | None = None, include_name: IncludeName | None = None
 ) -> IncludeName:
-    """Return an `include_name` function that hides recovery's tables from your Alembic.
+    """Return an `include_name` function that hides recovery's tables and stored functions from your Alembic.
 
     You need it only if you have turned off the plug-in `alembic.autogenerate.recovery`, which does the same.
 
@@ -87,7 +100,7 @@ def alembic_filter(
     def is_included(name: str | None, type_: Any, parent_names: Any) -> bool:
         if type_ == "table" and any(_is_ours(tables, name, parent_names.get("schema_name")) for tables in table_sets):
             return False
-        return include_name is None or include_name(name, type_, parent_names)
+        return not _is_routine(name, type_) and (include_name is None or include_name(name, type_, parent_names))
 
     return is_included
 

@@ -11,8 +11,7 @@ import logging
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from pathlib import Path
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -22,6 +21,7 @@ from alembic.script import Script, ScriptDirectory
 
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.backends.postgresql import migrations as postgresql_migrations
+from recovery.storage.backends.postgresql.ownership import keeping_owner
 from recovery.storage.database import explain_lost_revision, migrate_command_on
 from recovery.storage.moves import marks
 from recovery.storage.schema import VERSION, Tables
@@ -33,6 +33,7 @@ from recovery.storage.upgrades.downgrade_checks import (
     DowngradeRefused,
     naming_dependents,
 )
+from recovery.storage.upgrades.stored_functions import migrations_folder
 
 Report = Callable[[str], object]
 FUNCTION_BODY: Final = re.compile(r"\$function\$.*?\$function\$", re.DOTALL)
@@ -137,8 +138,11 @@ def run(
             postgresql_migrations.check_snapshot(connection, tables)
     elif connection is not None and start is not None and start < REBUILDS_TASKS <= target:
         _refuse_foreign_keys(connection, tables)
+    if connection is not None and start is not None:
+        _refuse_leftovers(connection, tables, _sql_of(scripts, tables, _upgrade_steps(scripts, start, target)))
     _inject_op(scripts.walk_revisions(), migration)
-    with _restoring_pragmas(connection):
+    has_owner = migration.dialect.name == "postgresql" and start is not None
+    with _restoring_pragmas(connection), keeping_owner(migration.execute, tables) if has_owner else nullcontext():
         if start == first_release.REVISION:
             first_release.convert(migration, tables.prefix, scripts.get_revision("0001").module.upgrade, report)
         if start is not None and _scripts_start(start) != target:
@@ -221,6 +225,28 @@ def _lock(migration: MigrationContext, modes: Mapping[str, str]) -> None:
         migration.execute(postgresql_migrations.lock_tables(modes))
     elif modes and migration.bind is not None:
         postgresql_migrations.lock_naming_blockers(migration.bind, modes)
+
+
+def _refuse_leftovers(connection: sa.Connection, tables: Tables, sql: str) -> None:
+    """Raise Misconfigured if a newer release has left behind a table that an upgrade's SQL creates."""
+    inspector = sa.inspect(connection)
+    schema = connection.scalar(sa.select(sa.func.current_schema())) if connection.dialect.name != "sqlite" else None
+    created = re.findall(r"CREATE TABLE (\w+)", sql)
+    leftovers = []
+    for table in tables.metadata.sorted_tables:
+        if table.name in created and inspector.has_table(table.name, schema):
+            # An application's table may have the same name, but hardly the same columns.
+            stored_names = {column["name"] for column in inspector.get_columns(table.name, schema)}
+            if stored_names == set(table.columns.keys()):
+                leftovers.append(
+                    connection.dialect.identifier_preparer.format_table(sa.table(table.name, schema=schema))
+                )
+    if leftovers:
+        raise Misconfigured(
+            f"A newer release has left {', '.join(leftovers)} behind, as happens if an older backup is restored over "
+            "its tables. Nothing was changed. To discard what is not from that backup, run this, then migrate again: "
+            + " ".join(f"DROP TABLE {name};" for name in leftovers)
+        )
 
 
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
@@ -322,8 +348,4 @@ def _inject_op(scripts: Iterable[Script], migration: MigrationContext) -> None:
 
 def _scripts() -> ScriptDirectory:
     """Load a fresh copy of recovery's Alembic scripts from the `migrations` folder."""
-    package = Path(__file__).resolve().parents[2]
-    for folder in (package / "migrations", package.parent / "migrations"):
-        if (folder / "env.py").is_file():
-            return ScriptDirectory(str(folder))
-    raise Misconfigured("The migrations are missing from this installation. Reinstall recovery from source.")
+    return ScriptDirectory(str(migrations_folder()))

@@ -88,8 +88,10 @@ def test_9_22_a_context_without_readable_certificates_is_refused(url, make_app, 
     _, charge = make_app(url, "asyncpg", arguments)
     with pytest.raises(Misconfigured, match="sslrootcert"):
         charge.send()
-    _, charge = make_app(url, "asyncpg", arguments, url=url.update_query_dict({"sslmode": "disable"}))
-    assert not charge.send().duplicate
+    complete_url = url.update_query_dict({"sslmode": "verify-full", "sslrootcert": str(tmp_path / "ca.pem")})
+    _, charge = make_app(url, "asyncpg", arguments, url=complete_url)
+    with pytest.raises(Unavailable, match="TLS"):  # It gets as far as the server, which has none.
+        charge.send()
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
@@ -132,6 +134,56 @@ def test_9_22_another_url_without_tls_is_refused(url):
     app = App(session=sessionmaker(engine), url=url.update_query_dict({"connect_timeout": "5"}), principal="shop")
     with pytest.raises(Misconfigured, match="has no sslmode"):
         app.task(lambda: None, name="charge").send()
+
+
+@pytest.mark.parametrize("source", ["connect_args", "listener", "failing listener", "url"])
+@pytest.mark.parametrize("mode", ["disable", "prefer", "require"])
+def test_9_22_a_weaker_sslmode_for_the_engines_server_is_refused(url, source, mode):
+    def listener(*event):
+        event[3].update(tls)
+        if source == "failing listener":
+            raise LookupError
+
+    tls = {"sslmode": "verify-full"}
+    engine_url = url.set(drivername="postgresql+psycopg", query=tls if source == "url" else {})
+    engine = sa.create_engine(engine_url, connect_args=tls if source == "connect_args" else {})
+    if "listener" in source:
+        sa.event.listen(engine, "do_connect", listener)
+    app = App(session=sessionmaker(engine), url=url.update_query_dict({"sslmode": mode}), principal="shop")
+    with pytest.raises(Misconfigured, match=f"verify-full.*has sslmode={mode}"):
+        app.task(lambda: None, name="charge").send()
+
+
+@pytest.mark.parametrize(
+    ("queue_place", "is_refused"),
+    [
+        ("db.invalid:5432/shop", True),
+        ("direct.invalid/shop", True),
+        ("direct.invalid/shop?sslmode=prefer", False),
+        ("db.invalid:6432/shop?sslmode=verify-full&connect_timeout=5", False),
+        ("localhost/shop", False),
+        ("%2Frun%2Fpostgresql/shop", False),
+    ],
+)
+def test_9_22_a_url_for_another_server_must_name_its_sslmode_unless_it_is_local(backend, queue_place, is_refused):
+    """Opening the App's queue connects to nothing."""
+    engine = sa.create_engine("postgresql+psycopg://db.invalid:6432/shop?sslmode=require")
+    app = App(session=sessionmaker(engine), url=f"postgresql://{queue_place}")
+    with pytest.raises(Misconfigured, match="has no sslmode") if is_refused else contextlib.nullcontext():
+        app.get_queue()
+
+
+def test_9_22_without_a_visible_engine_the_url_must_name_an_sslmode(url, plain_engine):
+    app = App(session=sessionmaker(), url=url, principal="shop")
+    charge = app.task(lambda: None, name="charge")
+    with pytest.raises(Misconfigured, match=r"cannot see.*sslmode=prefer"):
+        charge.send()
+    with sessionmaker(plain_engine).begin() as session:  # That needs no connection of the queue's own.
+        assert not charge.on(session).send().duplicate
+    app.session.configure(bind=plain_engine)
+    assert not charge.send().duplicate
+    app = App(session=sessionmaker(), url=url.update_query_dict({"sslmode": "prefer"}), principal="shop")
+    assert not app.task(lambda: None, name="charge").send().duplicate
 
 
 def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url):

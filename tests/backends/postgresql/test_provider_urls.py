@@ -37,7 +37,7 @@ def test_9_10_tls_is_never_weaker_than_the_url_asks(monkeypatch, options, variab
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ("schema=public", "'schema'.*--schema, RECOVERY_SCHEMA"),
+        ("schema=public", "'schema'.*--schema public, RECOVERY_SCHEMA=public"),
         ("sslaccept=strict", "'sslaccept'.*sslmode"),
         ("api_key=hunter2", "'api_key'"),
         ("sslmode=hunter2", "'sslmode'.*verify-full"),
@@ -50,4 +50,23 @@ def test_9_10_tls_is_never_weaker_than_the_url_asks(monkeypatch, options, variab
 def test_9_10_an_unusable_option_is_named(database_url, options, words):
     with pytest.raises(Misconfigured, match=words) as refusal:
         Queue.open(f"{database_url}?{options}")
+    assert "hunter2" not in "".join(traceback.format_exception(refusal.value))
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [
+        ("jdbc:postgresql://db:6432/shop?user=ann&password=hunter2", "postgresql://ann:PASSWORD@db:6432/shop"),
+        ("jdbc:postgresql://db/shop?ssl=true", "postgresql://USER@db/shop?sslmode=verify-full"),
+        ("jdbc:postgresql://ann:hunter2@db/shop?currentSchema=jobs", "--schema"),
+        ("jdbc:postgresql://ann:hunter2@x/y@db/shop", "postgresql://USER@HOST/DATABASE"),
+        ("jdbc:sqlite:shop.db", "sqlite:///file.db"),
+        ("host=db dbname=shop password='a user=hunter2' sslmode=require", "://USER:PASSWORD@db/shop?sslmode=require"),
+        ("dbname = shop host=/run/postgresql user=ann", "postgresql://ann@%2Frun%2Fpostgresql/shop"),
+    ],
+)
+def test_9_10_another_form_of_address_is_answered_with_its_url(url, advice):
+    with pytest.raises(Misconfigured) as refusal:
+        Queue.open(url)
+    assert advice in str(refusal.value)
     assert "hunter2" not in "".join(traceback.format_exception(refusal.value))

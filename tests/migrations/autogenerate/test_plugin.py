@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from recovery import Misconfigured, Queue, alembic_autogenerate, alembic_filter, migrate
+from recovery import Misconfigured, Queue, alembic_autogenerate, alembic_filter, migrate, move
 from tests.migrations import samples
 from tests.migrations.autogenerate.alembic_project import Application
 from tests.migrations.engines import plain_engine, table_names
@@ -153,3 +153,37 @@ def test_9_13_a_newer_queue_with_a_prefix_lets_you_drop_other_tables(empty_url):
     migrate(empty_url, table_prefix="jobs_")
     samples.run_script(empty_url, "UPDATE jobs_recovery_version SET version_num = '9999'; CREATE TABLE carts (id int)")
     assert changes(empty_url) == [("remove_table", "carts")]
+
+
+WITH_ALEMBIC_UTILS = """
+import sys, recovery, sqlalchemy as sa
+from alembic.autogenerate import produce_migrations
+from alembic.migration import MigrationContext
+from alembic_utils.pg_view import PGView
+from alembic_utils.replaceable_entity import register_entities
+
+register_entities([PGView(schema=schema, signature="answer", definition="SELECT 42") for schema in ("public", "jobs")])
+options = {"include_schemas": False}
+if sys.argv[2] == "filter":
+    options["autogenerate_plugins"] = ["alembic.autogenerate.*", "~alembic.autogenerate.recovery"]
+    options["include_name"] = recovery.alembic_filter()
+with sa.create_engine(sys.argv[1]).connect() as connection:
+    script = produce_migrations(MigrationContext.configure(connection, opts=options), sa.MetaData())
+print(*sorted(operation.target.signature for operation in script.upgrade_ops.ops))
+"""
+
+
+@only_postgresql
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["plug-in", "filter"])
+def test_9_13_alembic_utils_compares_only_the_applications_functions(empty_url, tmp_path, way):
+    migrate(empty_url)
+    migrate(empty_url, schema="jobs", table_prefix="shop_")
+    move(empty_url, f"sqlite:///{tmp_path}/target.db")
+    samples.run_script(empty_url, "CREATE FUNCTION recovery_rate_2024() RETURNS int LANGUAGE sql AS 'SELECT 1'")
+    url = plain_engine(empty_url).url.render_as_string(hide_password=False)
+    assert run(sys.executable, "-c", WITH_ALEMBIC_UTILS, url, way).split() == [
+        "answer",
+        "answer",
+        "recovery_rate_2024()",
+    ]

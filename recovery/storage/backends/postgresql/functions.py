@@ -31,6 +31,8 @@ from recovery.storage.schema import VERSION, Tables
 
 REVISION: Final = "0032"
 """The schema revision that has created the functions of this release. Their names end with it."""
+NAME_PATTERN: Final = "recovery_(send|claim|finish)[a-z_]*_[0-9]{4}"
+"""Matches the name of a function of any release, after its table prefix."""
 ARGUMENT_PREFIX: Final = "in_"
 """Tells a function's arguments from its columns. The rest of an argument's name is that of a bind parameter."""
 LAST_CALLER: Final = "recovery.last_caller"

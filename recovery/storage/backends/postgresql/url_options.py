@@ -11,6 +11,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.storage.callers.credentials import TLS_MODES
+from recovery.storage.schema import SCHEMA
 
 IGNORED: Final = (
     # Prepared statements. The queue turns them off by itself behind a pooler.
@@ -33,8 +34,15 @@ UNNAMED_OPTION: Final = (
 
 
 def for_libpq(url: sa.URL) -> sa.URL:
-    """Return a URL whose options mean the same to libpq. Raises Misconfigured for an unclear TLS option."""
+    """Return a URL whose options mean the same to libpq. Refuses a schema or an unclear TLS option."""
     url = url.difference_update_query(IGNORED)
+    for name in SCHEMA_OPTIONS:
+        if name in url.query:
+            schema = url.query[name] if SCHEMA.match(str(url.query[name])) else "NAME"
+            raise Misconfigured(
+                f"PostgreSQL has no URL option {name!r}. Remove it, and write --schema {schema}, "
+                f'RECOVERY_SCHEMA={schema}, or schema="{schema}" in Python.'
+            )
     if modes := [_ssl_mode(name, value) for name in ("ssl", "sslmode") for value in url.normalized_query.get(name, ())]:
         names_no_mode = "sslmode" not in url.query and url.query["ssl"] not in BY_STRENGTH
         if names_no_mode and os.environ.get("PGSSLMODE") in TLS_MODES:
@@ -73,8 +81,6 @@ def refusal(error: Exception) -> Misconfigured | None:
     if unknown[1] is None:
         return Misconfigured(UNNAMED_OPTION)
     remedy = "Remove it, or use its libpq equivalent."
-    if unknown[1] in SCHEMA_OPTIONS:
-        remedy = "Remove it, and specify the schema with --schema, RECOVERY_SCHEMA, or the argument schema= in Python."
-    elif unknown[1].startswith("ssl"):
+    if unknown[1].startswith("ssl"):
         remedy = "Configure TLS with sslmode, sslrootcert, sslcert and sslkey instead."
     return Misconfigured(f"psycopg does not recognize the URL's option {unknown[1]!r}. {remedy}")

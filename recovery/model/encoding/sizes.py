@@ -1,0 +1,58 @@
+"""Measure a value before it is converted to JSON, because converting a huge one could take minutes, or all memory."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import is_dataclass
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from recovery.model.encoding.annotations import has_serializer
+from recovery.model.encoding.comparison import field_names
+from recovery.model.encoding.members import SCALARS
+
+CONTAINERS: Final = frozenset({list, tuple, set, frozenset, deque, range, type({}.keys()), type({}.values())})
+HUGE_COUNT: Final = 2_000_000
+"""Twice as many parts as a JSON value may have. Measuring stops there."""
+LEVELS_MAX: Final = 32
+
+
+class Size(NamedTuple):
+    """How many parts a value has at least, and how many bytes its strings and bytes take at least as JSON."""
+
+    parts: int
+    text_bytes: int
+
+
+def least_size(value: object) -> Size:
+    """Measure a value without copying its text, and without running the user's code."""
+    level = [value]
+    count = 0
+    text_bytes = 0
+    for _ in range(LEVELS_MAX):
+        text_bytes += sum(len(item) for item in level if isinstance(item, (str, bytes, bytearray, memoryview)))
+        containers = [parts for item in level if type(item) not in SCALARS and (parts := _parts_of(item)) is not None]
+        for parts in containers:
+            count += len(parts[: HUGE_COUNT + 1] if type(parts) is range else parts)  # `len` overflows for a range.
+        if count > HUGE_COUNT or not containers:
+            break
+        level = [part for parts in containers for part in parts]
+    return Size(count, text_bytes)
+
+
+def _parts_of(value: object) -> Any:
+    """Return the parts of a standard container, a dataclass or a model, if its JSON has them all. Otherwise, None."""
+    kind: Any = type(value)
+    if isinstance(value, dict):
+        return dict.values(value)
+    if kind in CONTAINERS:
+        return value
+    if _writes_all_fields(kind) if hasattr(kind, "__pydantic_serializer__") else is_dataclass(kind):
+        stored = getattr(value, "__dict__", {})
+        return [stored.get(name) for name in field_names(value) or ()]
+    return None
+
+
+@lru_cache(maxsize=1024)
+def _writes_all_fields(model: Any) -> bool:
+    return not has_serializer(model.__pydantic_core_schema__)
