@@ -223,11 +223,13 @@ def _check_owners(connection: sa.Connection, tables: Tables) -> Finding | None:
     names = [stray.name for stray in strays if stray.kind == "TABLE"]
     if len(names) < len(strays):
         names.append("stored functions")
+    statements = [f"ALTER {stray.kind} {stray.name} OWNER TO {stray.queue_owner}" for stray in strays]
+    statements += [grant for stray in strays for grant in stray.grants]
     return Finding(
         "error" if any(stray.is_unreadable for stray in strays) else "warning",
         f"The queue belongs to {strays[0].queue_owner}, but these have another owner: {', '.join(names)}. "
         "As an administrator, run:",
-        " ".join(f"ALTER {stray.kind} {stray.name} OWNER TO {stray.queue_owner};" for stray in strays),
+        " ".join(f"{statement};" for statement in statements),
     )
 
 

@@ -90,13 +90,16 @@ def test_9_1_an_upgrade_that_cannot_hand_its_tables_over_changes_nothing(empty_u
 @only_postgresql
 def test_9_1_doctor_says_how_to_give_a_table_back_to_the_owner(empty_url, login):
     owner = login("owner")
+    application = login("application")
+    run_script(owner, f"ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {role_of(application)}")
     migrate(owner)
+    run_script(owner, f"REVOKE ALL ON task_excerpts FROM {role_of(application)}")
     for name in ("TABLE task_excerpts", "FUNCTION recovery_send_0032"):
         run_script(empty_url, f"ALTER {name} OWNER TO CURRENT_USER")
     (finding,) = findings(owner)
     assert (finding.severity, "task_excerpts" in finding.sentence) == ("error", True)
     run_script(empty_url, finding.command)
-    assert (findings(owner), values(owner, OWNERS)) == ([], [role_of(owner)])
+    assert (findings(application), values(owner, OWNERS)) == ([], [role_of(owner)])
 
 
 @only_postgresql

@@ -45,9 +45,9 @@ def test_7_13_each_consumer_has_its_own_payload_for_an_id(accept):
 @pytest.mark.parametrize(("principal", "name"), [("billing", "billing"), (None, "default")])
 def test_7_13_another_principal_must_say_whether_it_is_a_new_consumer(accept, plain_engine, principal, name):
     assert [accept(principal), accept(principal)] == [True, False]
-    with pytest.raises(PayloadCollision, match=f"consumer='{name}'.*consumer='shipping'"):
+    with pytest.raises(PayloadCollision, match=f"the consumer '{name}', .*consumer='shipping'"):
         accept("shipping")
-    with plain_engine.begin() as connection, pytest.raises(PayloadCollision, match=f"consumer='{name}'"):
+    with plain_engine.begin() as connection, pytest.raises(PayloadCollision, match=f"the consumer '{name}'"):
         ReceiptRepository(connection, Settings(principal="shipping")).seen("event-1")
     assert not accept("shipping", consumer=name)
     assert accept("shipping", consumer="shipping")

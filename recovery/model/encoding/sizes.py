@@ -7,7 +7,7 @@ from dataclasses import is_dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from recovery.model.encoding.annotations import has_serializer
+from recovery.model.encoding.annotations import may_shrink
 from recovery.model.encoding.comparison import field_names
 from recovery.model.encoding.members import SCALARS
 
@@ -47,7 +47,7 @@ def _parts_of(value: object) -> Any:
         return dict.values(value)
     if kind in CONTAINERS:
         return value
-    if _writes_all_fields(kind) if hasattr(kind, "__pydantic_serializer__") else is_dataclass(kind):
+    if _writes_all_fields(kind) if hasattr(kind, "__pydantic_core_schema__") else is_dataclass(kind):
         stored = getattr(value, "__dict__", {})
         return [stored.get(name) for name in field_names(value) or ()]
     return None
@@ -55,4 +55,4 @@ def _parts_of(value: object) -> Any:
 
 @lru_cache(maxsize=1024)
 def _writes_all_fields(model: Any) -> bool:
-    return not has_serializer(model.__pydantic_core_schema__)
+    return not may_shrink(model.__pydantic_core_schema__)

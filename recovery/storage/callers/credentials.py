@@ -60,9 +60,14 @@ UNKNOWN_TLS: Final = (
     "The queue's URL has no sslmode, and the queue cannot read the TLS settings that your own code may give to your "
     f"engine (creator=, pool=, or a do_connect listener). {REMEDY} If TLS is optional, write sslmode=prefer."
 )
+OTHER_SERVER: Final = (
+    f"Your engine requires TLS, but the queue's URL for another server has no sslmode. {REMEDY} If that server needs "
+    "no TLS, write sslmode=prefer."
+)
 HIDDEN_ENGINE: Final = (
     "The queue's URL has no sslmode, and the App cannot see here what the engine of its sessions requires of TLS. "
-    f"{REMEDY} If TLS is optional, write sslmode=prefer."
+    "Give that URL the engine's sslmode and sslrootcert, or sslmode=prefer if the engine does not require TLS. If "
+    "asyncpg reads the same URL, write ssl= instead of sslmode=."
 )
 LISTENER_FAILED: Final = (
     "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Try again. The "
@@ -115,7 +120,7 @@ def needs_code(engine: sa.Engine) -> bool:
 def check_tls(url: sa.URL, engine: sa.Engine | None) -> None:
     """Raise Misconfigured if recovery's URL may have weaker TLS than an engine. None stands for an unknown engine."""
     own_host = str(url.query.get("host") or url.host or os.environ.get("PGHOST", "/"))
-    if own_host.startswith("/") and "hostaddr" not in url.query:  # A Unix socket has no TLS.
+    if own_host.startswith("/") and url.query.keys().isdisjoint(("hostaddr", "service")):  # A Unix socket has no TLS.
         return
     has_mode = "sslmode" in url.query or "PGSSLMODE" in os.environ
     if engine is None:
@@ -127,9 +132,11 @@ def check_tls(url: sa.URL, engine: sa.Engine | None) -> None:
     host = options.get("host")
     is_same_host = host == own_host or {host, own_host} <= set(LOCAL_HOSTS)
     is_same_server = is_same_host and options.get("port", "5432") == str(url.query.get("port") or url.port or 5432)
-    # For another server, the URL may choose its own sslmode. One on this computer needs none.
-    if is_same_server or (not has_mode and (is_same_host or own_host not in LOCAL_HOSTS)):
+    is_local = own_host in LOCAL_HOSTS
+    if is_same_server or (is_same_host and not is_local):  # Another port may be a pooler's.
         _refuse_weaker(url.query, options)
+    elif not has_mode and (is_same_host or not is_local) and _tls_mode(options) in TLS_MODES:
+        raise Misconfigured(OTHER_SERVER)
     has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
     if has_own_code and not has_mode and (is_same_server or host is None):
         raise Misconfigured(UNKNOWN_TLS)
@@ -205,7 +212,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     def apply(dialect: sa.Dialect, current: dict[str, Any], positional: Any, own_arguments: dict[str, Any]) -> Any:
         """Add the engine's current arguments to the queue's. Return a connection, if SQLAlchemy cannot make it."""
         options = _copied_options(dialect, current, engine_url, in_url)
-        _check_certificates(current.get("ssl"), options, has_own_tls=has_own_tls)
+        _check_certificates(current.get("ssl", current.get("ssl_context")), options, has_own_tls=has_own_tls)
         # A listener on all engines may have added `ssl`.
         for removed in ((arguments or {}).keys() - current.keys()) | {"ssl"}:
             own_arguments.pop(removed, None)
@@ -387,7 +394,7 @@ def _for_libpq(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> tuple[dict[
     options = _dsn_options(remaining.pop("dsn", "") or remaining.pop("conninfo", ""))
     dropped = []
     for name, value in remaining.items():
-        if name == "ssl":
+        if name in ("ssl", "ssl_context"):  # The second is pg8000's.
             options |= _tls_options(value)
         elif name == "direct_tls":
             options |= {"sslnegotiation": "direct"} if value else {}

@@ -44,8 +44,9 @@ ALSO_LOCKS: Final = re.compile(
 """The statements that write to the file or lock it, but need no transaction."""
 LEAVES_WAL: Final = re.compile(rf"(?is){COMMENTS}PRAGMA\s+(?:main\.)?journal_mode\s*[=(](?!\W*wal)")
 STILL_OPEN: Final = (
-    "The file cannot leave WAL mode while another connection has it open, such as that of recovery's queue. Stop the "
-    "workers, and run this pragma in a new process, before it sends a task. Opening the queue switches the file back."
+    "The file cannot leave WAL mode while another connection has it open, such as one in a pool or that of recovery's "
+    "queue. Stop the workers, and run this pragma in a new process, before it sends a task. Opening the queue switches "
+    "the file back."
 )
 WAITED_SECONDS: Final = "recovery.waited_seconds"
 """The key in `connection.info` for how long the connection has last waited for the write lock."""

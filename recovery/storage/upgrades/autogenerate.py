@@ -55,6 +55,8 @@ def hide_queue(comparison: AutogenContext, prefix: str, schema: str | None) -> N
     default = comparison.dialect.default_schema_name
 
     def is_included_name(name: str | None, type_: str, parent_names: Any) -> bool:
+        if granted := _granted_table(name, type_):
+            return not (granted[1] in names and granted[0] == (schema or default))
         return not (type_ == "table" and name in names and parent_names["schema_name"] == schema)
 
     def is_included_object(table: Any, name: str, type_: str, is_dropped: bool, _compared_to: object) -> bool:
@@ -82,6 +84,11 @@ def _is_routine(name: str | None, type_: str) -> bool:
     return type_ in ("function", "trigger") and ROUTINE.match(name or "") is not None
 
 
+def _granted_table(name: str | None, type_: str) -> list[str] | None:
+    """Return the schema and the table of a grant that alembic-utils compares, or None for any other object."""
+    return str(name).partition(": ")[2].split(".")[:2] if type_ == "grant_table" else None
+
+
 def alembic_filter(
     *table_prefixes: str, schema: str | None = None, include_name: IncludeName | None = None
 ) -> IncludeName:
@@ -98,6 +105,9 @@ def alembic_filter(
     table_sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
 
     def is_included(name: str | None, type_: Any, parent_names: Any) -> bool:
+        granted = _granted_table(name, type_)
+        if granted and any(_is_ours(tables, granted[1], granted[0]) for tables in table_sets):
+            return False
         if type_ == "table" and any(_is_ours(tables, name, parent_names.get("schema_name")) for tables in table_sets):
             return False
         return not _is_routine(name, type_) and (include_name is None or include_name(name, type_, parent_names))
@@ -207,7 +217,7 @@ def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
     """Return whether a table belongs to recovery rather than to the application."""
     migration = _running_context()
     if migration is None or migration.bind is None:
-        return name in tables.names() and schema in (None, tables.schema)
+        return name in tables.names() and schema in (None, tables.schema or "public")
     if name not in (*tables.names(), *_former_names(tables)):
         return False
     # A table with one of recovery's names belongs to the application if its schema has no version table.

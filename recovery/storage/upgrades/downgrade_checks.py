@@ -147,8 +147,8 @@ class DowngradeChecks:
 
 
 def check_unused(connection: sa.Connection, tables: Tables) -> None:
-    """Raise DowngradeRefused if the queue has tasks or workers. This release cannot run on older tables."""
-    for table in (tables.inbox, tables.workers):
+    """Raise DowngradeRefused if the queue has tasks, workers or receipts. This release needs today's tables."""
+    for table in (tables.inbox, tables.workers, tables.receipts):
         if connection.exec_driver_sql(f"SELECT 1 FROM {table.name} LIMIT 1").first():
             raise DowngradeRefused(
                 "The queue is in use, and the installed release needs these tables.", needs_discard=True

@@ -21,7 +21,7 @@ from importlib import import_module
 from typing import Any, Final, Self
 
 from recovery import handlers, system
-from recovery.app.application import App, call_in_contexts
+from recovery.app.application import App, queue_in_contexts
 from recovery.app.database_choice import is_in_test
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.queue import checkpoint_at_stop
@@ -217,7 +217,7 @@ class EmbeddedWorker:
         if hosts.is_preloading():
             raise Misconfigured(PRELOADED)
         app = self._app
-        queue = call_in_contexts(app, app.database.current_queue)
+        queue = queue_in_contexts(app)
         if is_in_test(queue):
             logger.warning(IN_TEST)
             return None

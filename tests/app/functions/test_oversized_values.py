@@ -21,6 +21,19 @@ TEXT = "x" * (LIMIT + 1)
 
 class Upload(pydantic.BaseModel):
     data: bytes
+    source: pydantic.HttpUrl | None = None
+
+
+class Summary(pydantic.BaseModel):
+    pages: int = 1
+
+
+class Document(Summary):
+    text: str
+
+
+class Listing(pydantic.BaseModel):
+    summary: Summary
 
 
 class Preview(pydantic.BaseModel):
@@ -94,8 +107,8 @@ def test_2_4_what_a_serializer_makes_small_is_accepted(app):
 
     @app.task
     def measure(data: Annotated[bytes, compress, restore]):
-        return [len(data), Preview(data=data)]
+        return [len(data), Preview(data=data), Listing(summary=Document(text=TEXT))]
 
     task_id = measure.send(BINARY).task_id
     run_claimable(app.get_queue(), app)
-    assert app.get_queue().task(task_id).result == [len(BINARY), {}]
+    assert app.get_queue().task(task_id).result == [len(BINARY), {}, {"summary": {"pages": 1}}]

@@ -8,14 +8,17 @@ import subprocess
 from pathlib import Path
 from unittest import mock
 
+import flask
 import psycopg
 import pytest
 import sqlalchemy as sa
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from recovery import App, AsyncQueue, Misconfigured, Queue, Unavailable
 from recovery.storage.log import warn_once
+from recovery.worker import EmbeddedWorker
 from tests.docs.doc_blocks import run
 from tests.plugins.databases import only_postgresql
 
@@ -158,7 +161,9 @@ def test_9_22_a_weaker_sslmode_for_the_engines_server_is_refused(url, source, mo
     ("queue_place", "is_refused"),
     [
         ("db.invalid:5432/shop", True),
+        ("db.invalid:5432/shop?sslmode=prefer", True),
         ("direct.invalid/shop", True),
+        ("/shop?service=queue", True),
         ("direct.invalid/shop?sslmode=prefer", False),
         ("db.invalid:6432/shop?sslmode=verify-full&connect_timeout=5", False),
         ("localhost/shop", False),
@@ -169,21 +174,33 @@ def test_9_22_a_url_for_another_server_must_name_its_sslmode_unless_it_is_local(
     """Opening the App's queue connects to nothing."""
     engine = sa.create_engine("postgresql+psycopg://db.invalid:6432/shop?sslmode=require")
     app = App(session=sessionmaker(engine), url=f"postgresql://{queue_place}")
-    with pytest.raises(Misconfigured, match="has no sslmode") if is_refused else contextlib.nullcontext():
+    with pytest.raises(Misconfigured, match="requires TLS") if is_refused else contextlib.nullcontext():
         app.get_queue()
 
 
 def test_9_22_without_a_visible_engine_the_url_must_name_an_sslmode(url, plain_engine):
     app = App(session=sessionmaker(), url=url, principal="shop")
     charge = app.task(lambda: None, name="charge")
+    early_queue = app.get_queue()
     with pytest.raises(Misconfigured, match=r"cannot see.*sslmode=prefer"):
         charge.send()
     with sessionmaker(plain_engine).begin() as session:  # That needs no connection of the queue's own.
         assert not charge.on(session).send().duplicate
     app.session.configure(bind=plain_engine)
-    assert not charge.send().duplicate
+    assert early_queue.task(charge.send().task_id)
     app = App(session=sessionmaker(), url=url.update_query_dict({"sslmode": "prefer"}), principal="shop")
     assert not app.task(lambda: None, name="charge").send().duplicate
+
+
+@pytest.mark.slow
+def test_9_22_an_embedded_worker_finds_the_engine_in_its_contexts(url):
+    web = flask.Flask("shop")
+    web.config["SQLALCHEMY_DATABASE_URI"] = url.set(drivername="postgresql+psycopg")
+    app = App(session=SQLAlchemy(web).session, url=url, principal="shop")
+    app.around(web.app_context)
+    charge = app.task(lambda: "paid", name="charge")
+    with EmbeddedWorker(app):
+        assert app.get_queue().result(charge.send().task_id, 60) == "paid"
 
 
 def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url):

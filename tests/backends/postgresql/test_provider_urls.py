@@ -60,6 +60,8 @@ def test_9_10_an_unusable_option_is_named(database_url, options, words):
         ("jdbc:postgresql://db/shop?ssl=true", "postgresql://USER@db/shop?sslmode=verify-full"),
         ("jdbc:postgresql://ann:hunter2@db/shop?currentSchema=jobs", "--schema"),
         ("jdbc:postgresql://ann:hunter2@x/y@db/shop", "postgresql://USER@HOST/DATABASE"),
+        ("jdbc:postgresql://db:6432/shop?user=ann&password=P@hunter2", "postgresql://ann:PASSWORD@db:6432/shop"),
+        ("host=db options='-c search_path=jobs'", "--schema"),
         ("jdbc:sqlite:shop.db", "sqlite:///file.db"),
         ("host=db dbname=shop password='a user=hunter2' sslmode=require", "://USER:PASSWORD@db/shop?sslmode=require"),
         ("dbname = shop host=/run/postgresql user=ann", "postgresql://ann@%2Frun%2Fpostgresql/shop"),

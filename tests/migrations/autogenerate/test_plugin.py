@@ -181,6 +181,7 @@ def test_9_13_alembic_utils_compares_only_the_applications_functions(empty_url, 
     migrate(empty_url, schema="jobs", table_prefix="shop_")
     move(empty_url, f"sqlite:///{tmp_path}/target.db")
     samples.run_script(empty_url, "CREATE FUNCTION recovery_rate_2024() RETURNS int LANGUAGE sql AS 'SELECT 1'")
+    samples.run_script(empty_url, "GRANT SELECT ON tasks TO pg_monitor")
     url = plain_engine(empty_url).url.render_as_string(hide_password=False)
     assert run(sys.executable, "-c", WITH_ALEMBIC_UTILS, url, way).split() == [
         "answer",

@@ -12,7 +12,8 @@ from recovery import Busy, Fenced, InboxRepository, Message, Misconfigured, Queu
 from recovery.model.states import PAYLOAD_UNREADABLE
 from recovery.repositories.sql import bookmarks
 from recovery.repositories.sql.limits import backlog_limits
-from recovery.storage.migrate import downgrade, migration_sql
+from recovery.storage.migrate import downgrade
+from recovery.storage.schema import VERSION
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.storage.upgrades import revisions
 from tests.plugins.databases import only_postgresql
@@ -223,7 +224,7 @@ def test_9_4_a_search_path_without_current_tables_undoes_only_its_call(queue, da
     recovery.migrate(database_url, schema="tenant")
     with connection.engine.begin() as other:
         other.exec_driver_sql("SET LOCAL search_path = tenant")
-        revisions.downgrade(other, queue.settings.tables, "0032", "0031", discard=False)
+        revisions.downgrade(other, queue.settings.tables, VERSION, "0031", discard=False)
     connection.exec_driver_sql(f"SET LOCAL search_path = {path}")
     with pytest.raises(SchemaMismatch, match=words):
         queue.on(connection).send("default", {})
@@ -283,6 +284,9 @@ def test_9_17_a_downgrade_drops_the_functions(database_url, plain_engine, target
         assert connection.exec_driver_sql(FUNCTIONS).all() == []
 
 
-def test_9_17_creating_the_functions_waits_for_no_transaction(database_url):
-    assert "LOCK TABLE" in migration_sql(database_url, from_revision="0029")
-    assert "LOCK TABLE" not in migration_sql(database_url, from_revision="0031")
+def test_9_17_creating_the_functions_waits_for_no_transaction(queue):
+    def upgrade_from(revision):
+        return revisions.statements("postgresql", queue.settings.tables, revision, "0032", is_transaction=True)
+
+    assert "LOCK TABLE" in upgrade_from("0029")
+    assert "LOCK TABLE" not in upgrade_from("0031")

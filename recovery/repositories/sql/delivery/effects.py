@@ -108,8 +108,8 @@ class EffectSql(Sql):
         if consumer is None and name not in hashes:
             raise PayloadCollision(
                 row.reply_id,
-                f"If your service was renamed, continue its receipts with consumer={min(hashes)!r}. If it is another "
-                f"service that must apply the event too, pass consumer={name!r}.",
+                "If that is a former name of this service, pass it as consumer=. If this is another service, which "
+                f"must apply the event too, pass consumer={name!r}.",
                 problem=f"for the consumer {', '.join(map(repr, hashes))}, but not for {name!r}",
             )
         return hashes.get(name)

@@ -25,28 +25,29 @@ REMEMBER: Final = """SELECT
     set_config('recovery.owner', coalesce(CAST(CAST(min(queue_owner) AS regrole) AS text), '-'), true),
     set_config('recovery.existing', coalesce(CAST(array_agg(oid) AS text), '{{}}'), true)
 FROM ({objects}) AS objects"""
-# A new table also gets the privileges that it would have had if the owner had created it.
+# The statements that give a table the privileges that it would have had if that role had created it.
+DEFAULT_GRANTS: Final = """SELECT 'GRANT ' || string_agg(privilege_type, ', ') || ' ON ' || {object}.name || ' TO '
+    || coalesce(CAST(CAST(nullif(grantee, 0) AS regrole) AS text), 'PUBLIC')
+FROM pg_default_acl, aclexplode(defaclacl)
+WHERE {object}.kind = 'TABLE' AND defaclobjtype = 'r' AND defaclrole = {role} AND grantee <> {role}
+AND defaclnamespace IN (0, {object}.namespace) GROUP BY grantee"""
 HAND_OVER: Final = """DO $$
 DECLARE
     created record;
-    privilege record;
+    statement text;
     old_owner regrole := current_setting('recovery.owner');
 BEGIN
     FOR created IN SELECT * FROM ({objects}) AS objects
         WHERE old_owner <> 0 AND owner <> old_owner AND oid <> ALL (CAST(current_setting('recovery.existing') AS oid[]))
     LOOP
-        FOR privilege IN SELECT granted.* FROM pg_default_acl, aclexplode(defaclacl) AS granted
-            WHERE created.kind = 'TABLE' AND defaclobjtype = 'r' AND defaclrole = old_owner
-            AND defaclnamespace IN (0, created.namespace)
-        LOOP
-            EXECUTE 'GRANT ' || privilege.privilege_type || ' ON ' || created.name || ' TO '
-                || coalesce(CAST(CAST(nullif(privilege.grantee, 0) AS regrole) AS text), 'PUBLIC');
+        FOR statement IN {grants} LOOP
+            EXECUTE statement;
         END LOOP;
         EXECUTE 'ALTER ' || created.kind || ' ' || created.name || ' OWNER TO ' || old_owner;
     END LOOP;
 END $$"""
 WITH_OTHER_OWNER: Final = """SELECT kind, name, CAST(CAST(queue_owner AS regrole) AS text) AS queue_owner,
-    kind = 'TABLE' AND NOT has_table_privilege(oid, 'SELECT') AS is_unreadable
+    kind = 'TABLE' AND NOT has_table_privilege(oid, 'SELECT') AS is_unreadable, ARRAY({grants}) AS grants
 FROM ({objects}) AS objects WHERE owner <> queue_owner ORDER BY kind DESC, name"""
 
 
@@ -55,12 +56,15 @@ def keeping_owner(execute: Callable[[str], object], tables: Tables) -> Iterator[
     """Give the tables and functions that the block creates to the queue's owner. This also works in printed SQL."""
     execute(REMEMBER.format(objects=_objects(tables)))
     yield
-    execute(HAND_OVER.format(objects=_objects(tables)))
+    execute(
+        HAND_OVER.format(objects=_objects(tables), grants=DEFAULT_GRANTS.format(object="created", role="old_owner"))
+    )
 
 
 def with_other_owner(connection: sa.Connection, tables: Tables) -> list[sa.Row[Any]]:
     """Return the tables and functions that do not belong to the queue's owner."""
-    return list(connection.execute(sa.text(WITH_OTHER_OWNER.format(objects=_objects(tables)))))
+    grants = DEFAULT_GRANTS.format(object="objects", role="objects.queue_owner")
+    return list(connection.execute(sa.text(WITH_OTHER_OWNER.format(objects=_objects(tables), grants=grants))))
 
 
 def functions_of(connection: sa.Connection, tables: Tables) -> dict[str, bool]:
