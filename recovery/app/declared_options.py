@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from enum import Enum
 from inspect import Parameter, Signature
 from string import Formatter
 from typing import Any, Final
-from uuid import UUID
 
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import signature_of
+from recovery.model.encoding.members import SCALARS, descendants
 from recovery.model.messages import as_seconds
 from recovery.model.options import DEBOUNCE, OPTIONS, REPLACE
 
@@ -20,6 +21,11 @@ FromArguments = str | Callable[..., Any]
 NO_KEY: Final = (
     "{function} was not sent, because the argument {argument} in its key's template is None. Give key= a function "
     "instead, such as: key={example}. If it returns None, the task has no key."
+)
+UNSTABLE: Final = (
+    "{function} was not sent, because the text of its argument {argument} depends on the order of a dict or a set, or "
+    "on the process. So equal arguments could give different texts. Build {option}= from an id, or give it a function, "
+    "such as: {option}=lambda {argument}: json.dumps({argument}, sort_keys=True)"
 )
 _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
@@ -75,6 +81,10 @@ class DeclaredOptions:
 
     def _compute(self, option: str, arguments: Mapping[str, Any]) -> Any:
         compute = self._computed[option]
+        if isinstance(compute, _Template) and (name := compute.first_unstable(arguments)):
+            raise InvalidEnvelope(
+                UNSTABLE.format(function=self._function_name, argument=name, option=option), field=option
+            )
         value = _plain(compute(arguments))
         if value is None:
             if option == "key" and isinstance(compute, _Template):
@@ -82,7 +92,7 @@ class DeclaredOptions:
                 text = NO_KEY.format(function=self._function_name, argument=argument, example=compute.as_lambda())
                 raise InvalidEnvelope(text, field="key")
             return None
-        if option == "key" and (type(value) is int or isinstance(value, UUID)):
+        if option == "key" and type(value) is int:
             value = str(value)
         try:
             OPTIONS[option].rule.check(value, option)
@@ -118,6 +128,10 @@ class _Template:
     def first_none(self, arguments: Mapping[str, Any]) -> str | None:
         """Return the first of the template's names whose argument is None, if there is one."""
         return next((name for name in self.names if _plain(arguments[name]) is None), None)
+
+    def first_unstable(self, arguments: Mapping[str, Any]) -> str | None:
+        """Return the first of the template's names whose argument could have another text when it is sent again."""
+        return next((name for name in self.names if _has_unstable_text(_plain(arguments[name]))), None)
 
     def as_lambda(self) -> str:
         """Return the source of a function that fills in the template, or returns None if an argument is None."""
@@ -159,6 +173,18 @@ def _check_names(names: Sequence[str], parameters: Collection[str]) -> None:
             raise Misconfigured(
                 f"{name!r} is not a parameter that is sent. Those are: {', '.join(parameters) or 'none'}."
             )
+
+
+def _has_unstable_text(value: Any) -> bool:
+    """Return whether a value's text shows a dict or a set, whose order is incidental, or an address in memory."""
+    if type(value) in SCALARS:
+        return False
+    text = format(value)
+    for _, part in descendants(value):
+        is_unordered = isinstance(part, Mapping | AbstractSet) or getattr(part, "__pydantic_extra__", None)
+        if (is_unordered and (repr(part) in text or str(part) in text)) or f"{id(part):x}" in text.lower():
+            return True
+    return False
 
 
 def _plain(value: Any) -> Any:

@@ -13,7 +13,14 @@ from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.durations import AMBIGUOUS, exact_span, is_ambiguous
-from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_seconds, checked_text, checked_time
+from recovery.model.validation import (
+    KEY_BYTES_MAX,
+    checked_id,
+    checked_int,
+    checked_seconds,
+    checked_text,
+    checked_time,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +36,7 @@ class Rule:
 
 _KEY_LIMITS: Final[Mapping[str, Any]] = {"minLength": 1, "maxLength": KEY_BYTES_MAX}
 TEXT_KEY: Final = Rule(checked_text, {"type": "string", **_KEY_LIMITS, "pattern": r"^[^\u0000-\u001f\u007f-\u009f]+$"})
+ID: Final = Rule(checked_id, TEXT_KEY.schema)
 TIME: Final = Rule(checked_time, {"type": "number"})
 TITLE_CHARACTERS_MAX: Final = 200
 _NOT_IN_TITLES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")

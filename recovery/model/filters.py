@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self
+from uuid import UUID
 
-from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, one_of, parse_time
+from recovery.model.fields import ID, TEXT_KEY, TIME, TITLE, Rule, one_of, parse_time
 from recovery.model.messages import Tenant
 from recovery.model.states import OPEN, OUTCOME_UNKNOWN, RETRYING, TASK_STATES
 from recovery.model.tenants import TENANT
@@ -50,8 +51,8 @@ class TaskFilter:
     title: str | None = criterion(
         TITLE, "Title", "--title TEXT", "Only tasks with this text in the title. Case-insensitive."
     )
-    message_id: str | None = criterion(
-        TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case-sensitive."
+    message_id: str | UUID | None = criterion(
+        ID, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case-sensitive."
     )
     queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks in this queue.")
     function: str | None = criterion(TEXT_KEY, "Function", "--function NAME", "Only tasks of this task function.")
@@ -68,7 +69,7 @@ class TaskFilter:
         one_of((*TASK_STATES, OPEN, RETRYING, OUTCOME_UNKNOWN)), "State", "--state STATE", "Only tasks in this state."
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks from this sender.")
-    key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")
+    key: str | UUID | None = criterion(ID, "Key", "--key KEY", "Only tasks with this key.")
     tenant: Tenant | None = criterion(TENANT, "Tenant", "--tenant NAME", "Only tasks of this tenant.")
     root: str | None = criterion(
         TEXT_KEY, "Chain", "--root ID", "Only this task (give its full id) and the tasks that followed from it."

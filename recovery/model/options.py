@@ -11,7 +11,7 @@ from recovery.model.carrying import CARRIED
 from recovery.model.durations import ago
 from recovery.model.encoding.details import encoded_details
 from recovery.model.encoding.encrypted import HASHES_MAX, checked_hashes
-from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
+from recovery.model.fields import ID, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber, ExtendableAttempts
 from recovery.model.tenants import TENANT_OR_NONE
@@ -71,8 +71,8 @@ class Options:
     max_attempts: int = option(
         int(DEFAULT_MAX_ATTEMPTS),
         integer(1, ATTEMPTS_LIMIT),
-        "The maximum number of attempts. Defaults to the value that the task function names, or 3. Limited by the "
-        "setting `attempts_max` (by default 10).",
+        "The maximum number of attempts. Defaults to the value that the task function names, or 10 if Python code runs "
+        "the task, or 3. Limited by the setting `attempts_max` (by default 10).",
         is_shown=False,
     )
     delay: float = option(
@@ -90,7 +90,7 @@ class Options:
     deadline: float | None = option(
         None, TIME, "When the task expires. An alternative to `expires_in`.", is_timing=True
     )
-    key: str | None = option(None, TEXT_KEY, "Tasks of a queue with the same key run one at a time, in order.")
+    key: str | None = option(None, ID, "Tasks of a queue with the same key run one at a time, in order.")
     if_open: str | None = option(
         None,
         one_of((SKIP, REPLACE, UNIQUE, DEBOUNCE)),

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from typing import Any, Final, TypeGuard
+from uuid import UUID
 
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model.encoding.canonical import stored_json
@@ -57,6 +58,11 @@ def checked_text(value: object, field: str) -> str:
         rule = f"must be 1 to {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
         raise _refusal(field, rule, KEY_BYTES_MAX)
     return value
+
+
+def checked_id(value: object, field: str) -> str:
+    """Validate a key or a message id, which may also be a UUID, and return it as text. Raises InvalidEnvelope."""
+    return checked_text(str(value) if isinstance(value, UUID) else value, field)
 
 
 def plain_name(value: Any) -> Any:

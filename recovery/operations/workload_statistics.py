@@ -19,9 +19,8 @@ from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.open_tasks import OpenTasks
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.entries import EntryKind, longest_earlier_run
+from recovery.repositories.sql.entries import EntryKind, longest_earlier_run, of_last_attempt
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
-from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.tasks.lists import function_name
 from recovery.repositories.sql.tasks.time_ranges import number_range
 from recovery.repositories.sql.tasks.workers import WorkerSql

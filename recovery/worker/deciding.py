@@ -145,7 +145,7 @@ class Decider:
                 if isinstance(error, UnknownArgumentError):
                     return self._unknowns.decline(claim, error.part, error.remedy, self._now()), None
                 ending = self._of_error(attempt, error)
-                if attempt.runs_despite_pause and ending.names_time:
+                if attempt.excused_errors and ending.names_time:
                     ending.update = endings.uncounted(ending.update)
             except InvalidEnvelope as refusal:
                 return endings.failed(claim, refusal, str(refusal), retryable=False), refusal

@@ -104,7 +104,7 @@ def test_8_19_the_largest_group_comes_first_and_its_command_retries_only_it(queu
     fail(queue, clock, 2, REFUSED)
     fail(queue, clock, 1, "", None, "mail")
     concern = concerns(queue)["failed"]
-    assert concern.sentence == f"11 failed in the last 24 hours, 5 of them with: {MISSING.format(4)}"
+    assert concern.sentence == f"11 failed in the last 24 hours, 5 of them with errors such as: {MISSING.format(4)}"
     assert [(group.count, group.function, group.queue, group.cause) for group in concern.groups] == [
         (5, "invoice", None, "KeyError at billing.py:12"),
         (3, "refund", None, "KeyError at billing.py:12"),
@@ -117,6 +117,58 @@ def test_8_19_the_largest_group_comes_first_and_its_command_retries_only_it(queu
         assert run(group.list_command).count(" failed ") == group.count
         assert run(group.retry_command).count("retried ") == group.count
     assert "failed" not in concerns(queue)
+
+
+@pytest.mark.parametrize("state", ["failed", "retrying"])
+def test_8_19_different_errors_from_one_line_are_counted_apart(queue, clock, run, state):
+    send(queue, 10)
+    for number, claim in enumerate(queue.claim_batch("w", 10)):
+        error = f"HTTPError: status {(401, 503)[number % 2]} (at hooks.py:9)"
+        queue.fail(claim, error, retryable=state == "retrying", delay=3_600)
+    (group,) = concerns(queue)[state].groups
+    assert sorted((text.count, text.error[18:21]) for text in group.texts) == [(5, "401"), (5, "503")]
+    assert re.findall(r"(\d+) with HTTPError: status", run("recovery status")) == ["5", "5"]
+
+
+def test_8_19_the_command_of_waiting_retries_runs_just_those(queue, clock, run):
+    for function in ("invoice", "refund"):
+        send(queue, 2, function)
+        for claim in queue.claim_batch("w", 2):
+            queue.fail(claim, REFUSED, delay=3_600)
+    send(queue, 1, delay=3_600)
+    concern = concerns(queue)["retrying"]
+    assert concern.groups[0].texts == ()
+    status = run("recovery status")
+    for command in (concern.groups[0].retry_command, *concern.other_commands):
+        assert command in status
+        run(command)
+        clock.advance(1_500)  # The command has the real time.
+        assert len(queue.claim_batch("w", 9)) == 2
+
+
+@pytest.mark.parametrize("is_call", [False, True])
+def test_8_14_status_names_a_key_whose_task_keeps_failing_and_its_commands_work(queue, clock, run, is_call):
+    app = App()
+    charge = app.task(lambda: 1 / 0, name="charge", backoff=3_600)
+    order = app.task(lambda task: task.call(charge.message()), name="order", steps=True)
+    refund = app.task(lambda: None, name="refund", key="order 7")
+    queue.send((order if is_call else charge).using(key="order 7").message())
+    queue.send_all([refund.message(), refund.message(), charge.using(key="alone").message()])
+    run_claimable(queue, app)
+    assert "key_held" not in concerns(queue)
+    clock.advance(3_600)
+    run_claimable(queue, app)
+    (concern,) = (each for each in queue.overview().attention if each.kind == "key_held")
+    assert (concern.count, "'order 7'" in concern.sentence) == (2, True)
+    cancel, list_blocked = concern.other_commands
+    assert all(command in run("recovery status") for command in (concern.command, cancel, list_blocked))
+    assert run(list_blocked).count("blocked") == 2
+    run(concern.command)
+    assert len(run_claimable(queue, app)) == 1
+    run(cancel)
+    clock.advance(1)
+    run_claimable(queue, app)
+    assert queue.count_tasks(state="done", function="refund") == 2
 
 
 def test_8_19_groups_from_a_sample_say_so(queue, clock, monkeypatch):

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 import urllib3
 
-from recovery import App, InvalidEnvelope, Message, Queue
+from recovery import App, InvalidEnvelope, Message, Misconfigured, Queue
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
@@ -13,17 +13,37 @@ from tests.plugins.service import ApiInThread
 
 
 @pytest.mark.slow
-def test_4_21_functions_with_a_token(queue, remote, caplog):
-    """The worker cannot store a schedule, and says so."""
+def test_4_21_functions_with_a_token(queue, remote):
     app = App()
-    last = app.task(lambda claim: claim.is_last_attempt, name="last", claim=True, max_attempts=1, cron="@daily")
+    last = app.task(lambda claim: claim.is_last_attempt, name="last", claim=True, max_attempts=1)
     known, unknown = remote.send_all([last.message(), Message("default", {"recovery:function": "new"})])
     run_claimable(remote, app)
     assert queue.task(known.task_id).result is True
     assert [each.task_ids for each in queue.overview().attention if each.kind == "function_unknown"] == [
         (unknown.task_id,)
     ]
-    assert "cannot store the schedules" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("times", [{"cron": "@daily", "zone": "Europe/Berlin"}, {"every": "1h"}])
+def test_13_9_a_worker_with_a_token_starts_only_if_its_schedule_is_stored(open_queue, remote, clock, times):
+    def app_with(**options):
+        app = App()
+        app.task(lambda: "billed", name="bill", **options)
+        app.task(lambda: None, name="mail", queue="code")
+        return app
+
+    with pytest.raises(Misconfigured, match=r"bill has cron= or every=.* database's URL"):
+        Worker(remote, app_with(**times))
+    Worker(remote, app_with(**times), queues=["code"])
+    queue = open_queue(principal="shop")
+    run_claimable(queue, app_with(**times))
+    with pytest.raises(Misconfigured, match="these times"):
+        Worker(remote, app_with(every="2h"))
+    clock.advance(86_400)
+    (ack,) = queue.fire_schedules()
+    run_claimable(remote, app_with(**times))
+    assert queue.task(ack.task_id).result == "billed"
 
 
 @pytest.mark.slow

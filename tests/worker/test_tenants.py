@@ -3,10 +3,15 @@
 import asyncio
 import contextvars
 import enum
+import json
 import pickle
 import uuid
 from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
 
+import pydantic
 import pytest
 from sqlalchemy.orm import sessionmaker
 
@@ -206,6 +211,69 @@ def test_4_47_a_template_that_gives_no_key_raises_and_shows_a_function():
     by_advice = App().task(export, key=advised, if_open="skip")
     assert [options_of(by_advice.message(*arguments)) for arguments in [(7,), (None, "plans")]] == [{}, {}]
     assert by_advice.message(0, "plans").key == "export:0:plans"
+
+
+@dataclass
+class Search:
+    filters: dict
+
+
+class Token(pydantic.BaseModel):
+    __str__ = object.__repr__
+
+
+def taking(value, **options):
+    def export(what):
+        pass
+
+    export.__annotations__["what"] = type(value)
+    return App().task(export, **options)
+
+
+@pytest.mark.parametrize("option", ["key", "tenant"])
+@pytest.mark.parametrize("value", [{"a": 1, "b": 2}, {"a", "b"}, frozenset("ab"), [{"a": 1}], Search({}), Token()])
+def test_4_47_a_template_refuses_a_text_that_depends_on_order_or_on_the_process(option, value):
+    export = taking(value, **{option: "export:{what}"})
+    with pytest.raises(InvalidEnvelope, match=f"argument what depends on.* {option}=lambda what") as raised:
+        export.message(value)
+    assert raised.value.field == option
+
+
+@pytest.mark.parametrize(
+    "value", [7, 1.5, True, "{'a': 1}", [2, 1], ("a", 1), Order(7), date(2027, 1, 8), Decimal("1.50"), Path("a")]
+)
+def test_4_47_any_other_value_keeps_its_text(value):
+    export = taking(value, key="export:{what}")
+    assert export.message(value).key == f"export:{value}"
+
+
+def test_4_47_a_dict_may_be_an_argument_beside_the_key_or_be_sorted_by_a_function():
+    def export(org, filters):
+        pass
+
+    assert App().task(export, key="{org}").message(7, {"b": 1}).key == "7"
+    by_function = App().task(export, key=lambda filters: json.dumps(filters, sort_keys=True))
+    assert by_function.message(7, {"b": 1, "a": 2}).key == by_function.message(7, {"a": 2, "b": 1}).key
+
+
+@pytest.mark.parametrize("way", ["queue", "message", "function", pytest.param("token", marks=pytest.mark.slow)])
+def test_2_2_a_uuid_stands_for_its_text(shop, request, way):
+    one, two = uuid.uuid4(), uuid.uuid4()
+    queue = request.getfixturevalue("remote") if way == "token" else shop
+    export = App().task(lambda: None, name="export")
+
+    def send(**options):
+        if way == "message":
+            return queue.send_all([Message("default", {}, **options)])[0]
+        return (
+            queue.send(export.using(**options).message()) if way == "function" else queue.send("default", {}, **options)
+        )
+
+    task = shop.task(send(key=one, message_id=two).task_id)
+    assert (task.key, task.message_id) == (str(one), str(two))
+    assert send(key=str(one), message_id=str(two)).duplicate
+    assert [each.task_id for each in queue.tasks(key=one, message_id=two)] == [task.task_id]
+    assert queue.cancel(queue="default", key=one)
 
 
 def test_4_47_a_function_may_return_a_number_or_an_enum_member():

@@ -144,14 +144,19 @@ def concern_lines(concern: Concern) -> Iterator[str]:
         count = f"about {group.count}" if group.is_estimate else str(group.count)
         times = " to ".join(dict.fromkeys(clock_time(at)[-8:] for at in (group.first_at, group.last_at) if at))
         yield wrapped(f"    {count} of {subject_of(group.function, group.queue)}, {times}")
-        yield wrapped(f"      {short_error(group.error)}", 6)
+        for text in group.texts:
+            yield wrapped(f"      {text.count} with {short_error(text.error)}", 6)
+        if not group.texts:
+            yield wrapped(f"      {short_error(group.error)}", 6)
+        elif group.other_text_count() > 0:
+            yield f"      {group.other_text_count()} with other errors from the same place"
         yield f"      {group.retry_command or group.list_command}"
     if concern.groups[GROUPS_MAX:]:
         others = concern.count - sum(group.count for group in concern.groups[:GROUPS_MAX])
         yield f"    {'about ' * concern.groups[0].is_estimate}{others} more in smaller groups"
     elif concern.groups and concern.groups[0].is_estimate:
         yield "    The groups come from a sample, which can miss small ones."
-    yield f"    {concern.command}"
+    yield from (f"    {command}" for command in (concern.command, *concern.other_commands))
 
 
 def tenant_lines(current: Overview, queue: QueueStatus) -> list[str]:

@@ -111,8 +111,14 @@ async def list_claimable(
 
 @routes.add("GET", "/queues/{queue}/left-by-drain", {200: ("The ids of the tasks.", list_of(STRING))})
 def list_left_by_drain(context: Context, queues: Annotated[list[str], worked_queues()]) -> Response:
-    """List the tasks that keep failing, and that a draining worker leaves open. Empty while it has others to await."""
+    """List the tasks that a draining worker leaves open. Empty while it has others to await."""
     return JsonResponse(context.queue.runtime.left_by_drain(queues))
+
+
+@routes.add("GET", "/queues/{queue}/function-schedules", {200: ("The times by name.", {"type": "object"})})
+def list_function_schedules(context: Context, queues: Annotated[list[str], worked_queues()]) -> Response:
+    """List the stored schedules of a queue's task functions. A worker with a token starts only if its own are there."""
+    return JsonResponse(context.queue.runtime.function_schedules(queues[0]))
 
 
 def _read_queue_to_limit(queue: str, _: str, context: Context) -> str:

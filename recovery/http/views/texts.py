@@ -14,7 +14,7 @@ from markupsafe import Markup, escape
 from recovery import system
 from recovery.model.encoding.display import escape_multiline
 from recovery.model.messages import Task
-from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, WILL_EXPIRE, Concern, FailureGroup
+from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, KEY_HELD, WILL_EXPIRE, Concern, FailureGroup
 from recovery.model.secrets import MASK, masked, masked_urls
 from recovery.model.states import OPEN, OUTCOME_UNKNOWN, PENDING, RETRYING, TASK_BAD_ENDS
 
@@ -42,7 +42,7 @@ def list_of(concern: Concern) -> str | None:
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
-        state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE) else PENDING
+        state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE, KEY_HELD) else PENDING
         criteria = {"queue": concern.queue, "state": state, "function": concern.function, "tenant": concern.tenant}
         return f"/tasks?{urlencode({name: value for name, value in criteria.items() if value})}"
     return f"/tasks?state={concern.kind}" if concern.kind in (RETRYING, OUTCOME_UNKNOWN) else None

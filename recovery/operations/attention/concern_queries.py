@@ -22,10 +22,10 @@ from recovery.operations.workload_statistics import WorkloadSql
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.delivery.notices import of_notice
 from recovery.repositories.sql.delivery.replies import ReplySql
-from recovery.repositories.sql.entries import RESOLVE, RETRY, TASK, EntryKind, last_failed_at
+from recovery.repositories.sql.entries import RESOLVE, RETRY, TASK, EntryKind, last_failed_at, of_last_attempt
 from recovery.repositories.sql.messages.keys import blocked_tasks
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
-from recovery.repositories.sql.retries.put_off import is_put_off, of_last_attempt
+from recovery.repositories.sql.retries.put_off import is_put_off
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.schedules.declarations import DeclarationSql, is_live
 from recovery.repositories.sql.stopping import StoppingSql
@@ -69,6 +69,18 @@ class Held(NamedTuple):
     behind: int
     trial_seconds: float
     tenants: list[str]
+
+
+class HeldKey(NamedTuple):
+    """A key for which tasks wait, because its task, or a call of that task, keeps failing."""
+
+    queue: str
+    key: str
+    blocked_count: int
+    holder_id: str
+    failing_id: str
+    attempts: int
+    error: str
 
 
 class ConcernSql(Sql):
@@ -228,6 +240,33 @@ class ConcernSql(Sql):
         return self._blocked_behind(
             self._is_retrying & (self.tables.tasks.c.attempts > 1) & self._is_wanted & is_member
         )
+
+    def held_keys(self, limit: int) -> list[HeldKey]:
+        """Return the keys with the most tasks behind one that has failed more than once."""
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        above = tasks.alias("above")
+        may_hold_key = tasks.c.key.is_not(None) | tasks.c.caller.is_not(None)
+        place = ("number", "caller", "queue", "key")
+        failures = sa.select(tasks.c.number.label("failing"), tasks.c.attempts, tasks.c.last_error, *tasks.c[place])
+        chain = failures.where(self._is_retrying, tasks.c.attempts > 1, may_hold_key).cte(recursive=True)
+        callers = sa.select(chain.c.failing, chain.c.attempts, chain.c.last_error, *above.c[place])
+        chain = chain.union_all(callers.where(above.c.number == chain.c.caller))
+        line = blocked_tasks(tasks.alias("line"), chain.c.queue, chain.c.key).order_by(None)
+        size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(chain).scalar_subquery()
+        by_holder: dict[int, Any] = {}
+        for row in self.execute(sa.select(chain, size.label("size")).where(chain.c.key.is_not(None), size > 0)):
+            by_holder.setdefault(row.number, row)
+
+        def task_id(number: int) -> str:
+            return self.execute(sa.select(inbox.c.task_id).where(inbox.c.number == number)).scalar() or ""
+
+        return [
+            HeldKey(
+                row.queue, row.key, row.size, task_id(row.number), task_id(row.failing), row.attempts, row.last_error
+            )
+            for row in sorted(by_holder.values(), key=lambda row: (-row.size, row.number))[:limit]
+        ]
 
     def _is_not_among(self, subjects: Collection[Subject]) -> sa.ColumnElement[bool]:
         return sa.and_(sa.true(), *(~self._matches_subject(subject) for subject in subjects))

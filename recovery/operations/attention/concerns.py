@@ -40,6 +40,7 @@ NEARLY_FULL: Final = 0.9
 LARGE_TASKS: Final = 50_000
 CUT_OFFS_MIN: Final = 5
 """How many shutdowns must have interrupted a task before it is reported."""
+HELD_KEYS_MAX: Final = 5
 SUCCESS_SECONDS: Final = 600
 OUTAGE_FAILURES: Final = 5
 SUCCESSES_PER_RETRY: Final = 10
@@ -52,6 +53,7 @@ URGENCY: Final = (
     (kinds.RUNNING_LONG, kinds.NOT_STOPPING, kinds.CUT_OFF),
     (kinds.OUTCOME_UNKNOWN,),
     (kinds.TENANT_PAUSED, Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
+    (kinds.KEY_HELD,),
     (kinds.QUEUE_FULL, kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
     (kinds.QUESTIONS,),
 )
@@ -105,6 +107,7 @@ def overview(
             for concern in backlogs.concerns(status, workers, has_pause=status.queue in with_pause)
         ),
         *_failures(facts, held),
+        *(map(wording.held_key, facts.held_keys(HELD_KEYS_MAX)) if any(status.blocked for status in queues) else ()),
         unknown and wording.unknown_outcomes(unknown),
         *starmap(wording.step_warning, facts.step_warnings()),
         *reply_concerns,

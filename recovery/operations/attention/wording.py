@@ -22,7 +22,7 @@ from recovery.model.suggestions import app_queues, is_app_known, suggested
 from recovery.model.tenants import named_tenants
 from recovery.model.workload import busy_text
 from recovery.operations.attention.backlog_queries import Backlog
-from recovery.operations.attention.concern_queries import Affected, Held, Subject
+from recovery.operations.attention.concern_queries import Affected, Held, HeldKey, Subject
 from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
@@ -197,7 +197,8 @@ def held_function(subject: Subject, held: Held) -> Concern:
     trial = f"in {ago(held.trial_seconds)}" if held.trial_seconds >= 1 else "due"
     behind = f", and {held.behind} more wait for their keys" if held.behind else ""
     share = f" ({'about ' * groups[0].is_estimate}{groups[0].count} tasks)" if groups[1:] else ""
-    cause = f"{subject_of(function, queue)}: {short_error(error).rstrip('.')}{share}"
+    example = ", for example" if groups and groups[0].texts else ""
+    cause = f"{subject_of(function, queue)}{example}: {short_error(error).rstrip('.')}{share}"
     of_tenants = f" for {named_tenants(held.tenants)}" if held.tenants else ""
     example_id = groups[0].task_id if groups else next(iter(held.tasks.task_ids), "")
     return Concern(
@@ -238,8 +239,8 @@ def cut_off(tasks: Affected, times: int) -> Concern:
 def not_stopping(tasks: Affected) -> Concern:
     """Describe the cancelled tasks whose handler keeps running."""
     sentence = (
-        f"{tasks.total} cancelled, but still running. Such a task keeps its key, and its on_abandoned hooks wait. "
-        "If it hangs, restart its worker"
+        f"{tasks.total} cancelled or expired, but still running. Such a task keeps its key, and its on_abandoned "
+        "hooks wait. If it hangs, restart its worker"
     )
     return _with_error(kinds.NOT_STOPPING, tasks, sentence)
 
@@ -275,10 +276,30 @@ def failures(state: str, tasks: Affected, behind: int = 0) -> Concern:
     concern = _with_error(state, tasks._replace(error=groups[0].error) if groups else tasks, headline, command)
     if groups[1:]:
         share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"
-        concern = replace(concern, sentence=f"{headline}, {share} with: {short_error(groups[0].error)}")
+        errors = " errors such as" if groups[0].texts else ""
+        concern = replace(concern, sentence=f"{headline}, {share} with{errors}: {short_error(groups[0].error)}")
     if state == states.HOP_LIMIT:
         concern = replace(concern, sentence=f"{concern.sentence}. {HOP_LIMIT_ADVICE}")
-    return replace(concern, groups=groups, headline=headline if groups else None)
+    # The groups may not cover all retries, and `status` prints only the first few.
+    others = (suggested("retry", state=state, now=True),) if state == states.RETRYING and groups[1:] else ()
+    return replace(concern, groups=groups, headline=headline if groups else None, other_commands=others)
+
+
+def held_key(key: HeldKey) -> Concern:
+    """Describe the tasks that wait for a key whose task keeps failing."""
+    sentence = (
+        f"{key.blocked_count} waiting in {key.queue!r} for the key {key.key!r}, whose task has failed "
+        f"{key.attempts} times: {short_error(key.error).rstrip('.')}. "
+        "Retry it now, cancel it to let them pass, or list them"
+    )
+    retry = suggested("retry", short_id(key.failing_id), now=True)
+    others = (
+        suggested("cancel", short_id(key.holder_id)),
+        suggested("list", state=states.BLOCKED, queue=key.queue, key=key.key),
+    )
+    return Concern(
+        kinds.KEY_HELD, key.blocked_count, sentence, retry, key.queue, (key.failing_id,), other_commands=others
+    )
 
 
 def unsettled(counts: Mapping[str, int]) -> Concern:

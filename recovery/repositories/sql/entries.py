@@ -289,3 +289,11 @@ def longest_earlier_run(
     return longest.where(
         journal.c.number == tables.tasks.c.number, journal.c.subject == TASK, is_wait
     ).scalar_subquery()
+
+
+def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
+    """Build a subquery for one column of the journal entry about a pending task's last attempt."""
+    tasks = tables.tasks
+    journal = tables.journal
+    is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
+    return sa.select(journal.c[column]).where(*is_last).limit(1).scalar_subquery()

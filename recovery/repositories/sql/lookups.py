@@ -14,9 +14,11 @@ from recovery.model import states
 from recovery.model.encoding import canonical
 from recovery.model.encoding.canonical import retry_id
 from recovery.model.excerpts import wants_excerpts
+from recovery.model.exchange import Declined
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, by_number, is_among
+from recovery.repositories.sql.entries import of_last_attempt
 from recovery.repositories.sql.queries import any_open, as_task, details_column, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.storage.clock import NOW_ONCE
@@ -77,15 +79,16 @@ class LookupSql(Sql):
     def left_by_drain(self, queues: Sequence[str]) -> list[str]:
         """Return the ids of the tasks that a drain of these queues leaves open, or none if it has to go on.
 
-        It does not wait for the backoff before an extended attempt (clause 4.19), nor for the callers of such a task.
-        A blocked task needs no check, because it waits behind one of the others.
+        It does not wait for the backoff before an extended attempt (clause 4.19), for a task whose code its last worker
+        lacked (4.21), or for the callers of such tasks. A blocked task needs no check, because it waits behind another.
         """
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         is_in_queues = tasks.c.queue.in_(checked_names(queues, "queues"))
         is_pending = in_state(tasks, states.PENDING)
         is_extended = tasks.c.has_default_attempts.is_(None) & (tasks.c.attempts >= int(DEFAULT_MAX_ATTEMPTS))
-        is_put_off = is_extended & (tasks.c.available_at > NOW_ONCE)
+        needs_other_code = of_last_attempt(self.tables, "kind").is_not_distinct_from(Declined.UNKNOWN.value)
+        is_put_off = (is_extended | needs_other_code) & (tasks.c.available_at > NOW_ONCE)
         awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_put_off, is_running(tasks)))
         if self.execute(sa.select(sa.or_(*awaited))).scalar():
             return []

@@ -22,6 +22,7 @@ from recovery.repositories.sql.rows import ClaimableRow, MessageRow, StoredTaskR
 from recovery.storage.backends.sql import is_same, json_values, unindexed_number, unindexed_text
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running, overdue_at
+from recovery.storage.settings import Settings
 
 TASK_FIELDS: Final = frozenset(Task.__slots__)
 CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.__slots__)
@@ -158,7 +159,7 @@ def details_column(tables: Tables, inbox: sa.FromClause) -> sa.Label[Any]:
     return sa.case((inbox.c.details.is_(None) | began_without, sa.null()), else_=inbox.c.details).label("details")
 
 
-def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any) -> Claim:
+def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any, settings: Settings) -> Claim:
     """Build the `Claim` for a task that was just claimed. `row` must have the values from before the claim."""
     checkpoint = None if row.data is None else json.loads(row.data)
     message = (row.sender, own_message_id(row.message_id), row.queue, checkpoint)
@@ -166,6 +167,8 @@ def as_claim(row: ClaimableTaskRow, owner: str, lease_until: float, payload: Any
     options["has_default_attempts"] = bool(row.has_default_attempts)
     options["carried"] = decoded_values(options["carried"])
     options["details"] = options["details"] and json.loads(options["details"])
+    claimed_at = lease_until - settings.lease_seconds
+    options["spare_seconds"] = row.deadline - claimed_at - settings.longest_backoff_seconds(row.attempts + 1)
     return _new_claim(
         row.task_id, owner, row.fence + 1, row.attempts + 1, payload, lease_until, row.deadline, *message, **options
     )

@@ -106,9 +106,14 @@ class TaskRow(LeaseRow):
     def is_late(self) -> bool:
         return self.state in states.TASK_OPEN and self.deadline <= self.now
 
-    def was_cancelled_during(self, claim: Claim) -> bool:
-        """Return whether the task is cancelled, and the given claim belongs to its last attempt."""
-        return self.state == states.CANCELLED and self.is_last_attempt(claim)
+    def was_stopped_during(self, claim: Claim) -> bool:
+        """Return whether the task is cancelled or expired, and the given claim belongs to its last attempt."""
+        has_ended = self.state == states.CANCELLED or (self.state == states.EXPIRED and self.may_hold_key())
+        return has_ended and self.is_last_attempt(claim)
+
+    def may_hold_key(self) -> bool:
+        """Return whether the task has a key, or is a call, whose workflow may have one."""
+        return self.key is not None or self.caller is not None
 
     def is_last_attempt(self, claim: Claim) -> bool:
         """Return whether the given claim belongs to the task's most recent attempt."""

@@ -1,4 +1,4 @@
-"""The leases of *stopping* tasks: those that were cancelled while they ran, and may still be running (clause 5.15).
+"""The leases of *stopping* tasks: those that may still run, although they are cancelled or expired (clause 5.15).
 
 An ended task's row cannot have a lease, so a journal entry holds it. These entries share one number, which lets every
 claim find the expired ones by the primary key. `fence` is the task's number, and `ended_at` is the end of the lease.
@@ -63,7 +63,7 @@ class StoppingSql(Sql):
         """Return the numbers of the stopping tasks whose lease has expired."""
         return self.execute(with_expired_lease(self.tables)).scalars().all()
 
-    def state_when_cancelled(self, number: int) -> str | None:
+    def state_when_stopped(self, number: int) -> str | None:
         """Return `running` or `suspended` for a task that is stopping under a valid lease, and None for any other."""
         journal = self.tables.journal
         is_valid = (*_is_lease(journal), journal.c.fence == number, journal.c.ended_at > NOW_ONCE)
@@ -88,7 +88,7 @@ class StoppingSql(Sql):
         stopping = sa.select(journal.c.fence).where(
             *_is_lease(journal), journal.c.reason == states.SUSPENDED, is_wanted
         )
-        return list(self.execute(stopping, numbers=json.dumps(self._top_callers(numbers))).scalars())
+        return list(self.execute(stopping, numbers=json.dumps(self.top_callers(numbers))).scalars())
 
     def with_running_calls(self, rows: Sequence[TaskRow]) -> list[TaskRow]:
         """Return those of these tasks that have a key, and a call at any level that is open or stopping."""
@@ -104,10 +104,10 @@ class StoppingSql(Sql):
         may_run = is_open_call | is_stopping(self.tables, tasks.c.number)
         caller = sa.select(tasks.c.caller).where(tasks.c.number == inbox.c.number, may_run).scalar_subquery()
         callers = sa.select(caller).select_from(inbox).where(inbox.c.root.in_(self.execute(roots).scalars().all()))
-        waiting = set(self._top_callers(set(self.execute(callers).scalars()) - {None}))
+        waiting = set(self.top_callers(set(self.execute(callers).scalars()) - {None}))
         return [row for row in keyed if row.number in waiting]
 
-    def _top_callers(self, numbers: Collection[int]) -> list[int]:
+    def top_callers(self, numbers: Collection[int]) -> list[int]:
         """Follow the callers of these tasks up to the tasks that have none. Only those can have a key."""
         tasks = self.tables.tasks
         callers = sa.select(tasks.c.number, tasks.c.caller).where(is_among(tasks.c.number, "numbers", is_one=False))

@@ -101,23 +101,22 @@ class Batcher:
         """Return when the tasks that have not begun must be released, or infinity if there are none."""
         return self._claimed_at + WAIT_SECONDS_MAX if self._new else math.inf
 
-    def add(self, attempts: Sequence[Attempt], now: float, *, is_failing: bool) -> None:
-        """Sort newly claimed tasks into calls, in the order of the claim. In a failing queue, retries run alone."""
+    def add(self, attempts: Sequence[Attempt], now: float) -> None:
+        """Sort newly claimed tasks into calls, in the order of the claim."""
         if now >= self._shrunk_at + GROW_AFTER_SECONDS:
             self.claim_size = min(2 * self.claim_size, self._tasks_max)
         self._claimed_at = now
-        groups = self._grouped(attempts, is_failing=is_failing)
+        groups = self._grouped(attempts)
         self._needed_size = attempts.index(max(groups, key=len)[-1]) + 1 if groups[1:] else self._tasks_max
         self._new += groups
 
-    def _grouped(self, attempts: Sequence[Attempt], *, is_failing: bool) -> list[list[Attempt]]:
+    def _grouped(self, attempts: Sequence[Attempt]) -> list[list[Attempt]]:
         groups: list[list[Attempt]] = []
         open_groups: dict[Identity, list[Attempt]] = {}
         free_items: dict[Identity, int] = {}
         for attempt in attempts:
             attempt.wait_for_call()
-            may_be_trial = is_failing and attempt.claim.attempt > 1
-            if attempt.item_count is None or may_be_trial or not self._may_merge(attempt):
+            if attempt.item_count is None or not self._may_merge(attempt):
                 groups.append([attempt])
                 continue
             identity = self._identity(attempt)
@@ -155,7 +154,7 @@ class Batcher:
         for member in members:
             member.join_call(now, is_alone=len(members) == 1, has_waited=has_waited)
         first = members[0]
-        is_last_retry = first.is_retry and first.claim.is_last_attempt
+        is_last_retry = first.is_retry and first.claim.has_used_all_attempts()
         if is_last_retry and (error_kinds := self.outages.excuses_of(first.claim.task_id, now)):
             first.excuse(error_kinds)
         return MergedCall(members, now) if len(members) > 1 else members[0]
@@ -235,7 +234,7 @@ class Batcher:
         label = self._labels.get(call.claim.task_id)
         if isinstance(label, _Postponements) and label.count and label.task_count == len(call.members):
             self._labels = OrderedDict(pair for pair in self._labels.items() if not isinstance(pair[1], _Postponements))
-            self._new = deque(self._grouped([attempt for group in self._new for attempt in group], is_failing=False))
+            self._new = deque(self._grouped([attempt for group in self._new for attempt in group]))
 
     def _label(self, attempt: Attempt, label: _Label) -> None:
         self._labels[attempt.claim.task_id] = label

@@ -13,7 +13,6 @@ from recovery.worker import endings
 from recovery.worker.batches.batcher import Batcher
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
-from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.state import RunState, WorkerState
 from recovery.worker.pool.ledger import Ledger
 
@@ -52,12 +51,11 @@ class Batches:
             batcher = slots_of[attempt.claim.queue].batcher
             (others if batcher is None else to_merge.setdefault(batcher, [])).append(attempt)
         for batcher, claimed in to_merge.items():
-            queue = claimed[0].claim.queue
-            batcher.add(claimed, now, is_failing=slots_of[queue].health[queue].is_failing)
+            batcher.add(claimed, now)
         self._just_filled = to_merge
         return others
 
-    def next_calls(self, spacing: Spacing) -> list[Attempt]:
+    def next_calls(self) -> list[Attempt]:
         """Assign free slots to the waiting tasks, and return the calls to make."""
         state = self._state
         calls: list[Attempt] = []
@@ -74,7 +72,7 @@ class Batches:
                     break
                 now = state.now()
                 call = batcher.next_call(now, is_fresh=batcher in self._just_filled)
-                if (refusal := slots.occupy(call, now, spacing)) is None:
+                if (refusal := slots.occupy(call, now)) is None:
                     calls.append(call)
                     continue
                 slots.vacate(call, refusal, now, counts_failures=False)

@@ -120,7 +120,7 @@ class Failures:
         if database_time + (update.delay or update.default_delay or 0.0) >= claim.deadline:
             update.delay = DELAY_SECONDS_MAX  # Ensure that the database also finds the retry past the deadline.
             return True
-        return claim.is_last_attempt or not update.retryable
+        return claim.has_used_all_attempts() or not update.retryable
 
     def is_unreported(self, attempt: Attempt, ending: Ending) -> bool:
         """Whether an attempt has failed without its `on_failure` hooks having been called yet."""

@@ -17,9 +17,9 @@ from recovery.worker.batches.waiting import Batches
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.completer import Completer
 from recovery.worker.execution.failure_hooks import Failures
+from recovery.worker.execution.gate import apply_own_limits
 from recovery.worker.execution.heartbeat import Heartbeat
 from recovery.worker.execution.keeper import Keeper
-from recovery.worker.execution.pauses import Spacing
 from recovery.worker.execution.runner import Runner
 from recovery.worker.execution.state import Observers, RunState, WorkerState
 
@@ -50,7 +50,6 @@ class Occupancy:
         self._completer = completer
         self._drain = drain
         self._is_brief = drain or once
-        self._spacing = Spacing()
         self._late_failures = deque() if failures is None else failures.late
         self._late_hooks: set[Attempt] = set()
         self.batches = Batches(
@@ -64,8 +63,8 @@ class Occupancy:
         self.ended: deque[Attempt] = deque()
         """The attempts that have ended and still hold their slots. Any thread may append one, without the lock."""
 
-    def start(self, claims: Sequence[Claim], numbers: Mapping[str, int], asked_at: float) -> None:
-        """Assign slots to the tasks that a transaction has claimed since `asked_at`, and call their handlers."""
+    def start(self, claims: Sequence[Claim], numbers: Mapping[str, int]) -> None:
+        """Assign slots to the tasks that a transaction has claimed, and call their handlers."""
         if not claims:
             self.start_waiting()
             return
@@ -76,22 +75,22 @@ class Occupancy:
             for claim in claims
         ]
         for attempt in attempts:
+            apply_own_limits(state.queue, attempt)
             self._observers.on_claim(attempt.claim)
-        self._spacing.measure((now - asked_at) / len(attempts))
         if self._observers.ledger is not None:
             for attempt in attempts:
                 self._observers.ledger.add(attempt)
         calls = self.batches.hold(attempts, now)
         for call in calls:
-            if (refusal := state.slots_of[call.claim.queue].occupy(call, now, self._spacing)) is not None:
+            if (refusal := state.slots_of[call.claim.queue].occupy(call, now)) is not None:
                 call.end(refusal)
         self._run.attempts.update(attempts)
         state.count_tasks(len(attempts))
-        self._start_calls(calls + self.batches.next_calls(self._spacing))
+        self._start_calls(calls + self.batches.next_calls())
 
     def start_waiting(self) -> bool:
         """Start the claimed tasks that wait for a slot. Return False if none can start."""
-        return self._start_calls(self.batches.next_calls(self._spacing))
+        return self._start_calls(self.batches.next_calls())
 
     def _start_calls(self, calls: Sequence[Attempt]) -> bool:
         if not calls:
@@ -190,5 +189,4 @@ class Occupancy:
         for unpauses in answer.unpauses:
             has_ended |= slots_of[unpauses.queue].end_pauses_if_unpaused(unpauses, self._state.now())
         if has_ended:
-            self._spacing = Spacing()
             self._run.expect_work()

@@ -1,17 +1,15 @@
 """Follows the jobs that a handler gives to a thread pool (clauses 4.13 and 4.33).
 
-Python gives them none of the handler's context variables. They get only the two that say which task they work for. A
-coroutine's jobs are also tracked, because they run on when it is cancelled. A plain thread is not followed, because it
+Python gives them none of the handler's context variables. They get only the two that say which task they work for. The
+jobs are also tracked, because they run on when their handler is interrupted. A plain thread is not followed, because it
 may serve other tasks too.
 """
 
 from __future__ import annotations
 
-import asyncio
 import concurrent.futures
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
 from functools import cache, wraps
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -38,7 +36,7 @@ def track_thread_jobs() -> None:
         if session is not None and not session.may_join():
             session = None
         future = submit(pool, _run_for, running_task.get(), session, job, *args, **kwargs)
-        if (attempt := handlers.current.get()) is not None and _is_on_event_loop():
+        if (attempt := handlers.current.get()) is not None:
             jobs = _jobs.setdefault(attempt, set())
             jobs.add(future)
             future.add_done_callback(jobs.discard)
@@ -59,12 +57,11 @@ def _run_for(
         running_task.reset(task_token)
 
 
-def _is_on_event_loop() -> bool:
-    with suppress(RuntimeError):
-        return asyncio.get_running_loop().is_running()
-    return False
-
-
 def has_thread_jobs(attempt: object) -> bool:
-    """Return whether a job that this attempt's coroutine has given to a thread pool has not ended yet."""
+    """Return whether a job that this attempt's handler has given to a thread pool has not ended yet."""
     return bool(_jobs.get(attempt))
+
+
+def running_jobs(attempt: object) -> list[Future[Any]]:
+    """Return the jobs that this attempt's handler has given to a thread pool, and that have not ended yet."""
+    return list(_jobs.get(attempt, set()).copy())

@@ -166,22 +166,102 @@ def test_5_15_a_cancelled_task_cannot_send_its_next_run(shop, way):
     assert [(task.key, task.state) for task in shop.tasks()] == [("feed:8", "done"), ("feed:7", "cancelled")]
 
 
-def test_5_15_a_cancelled_task_can_send_its_cleanup(shop, way):
+def test_5_15_a_cancelled_task_sends_no_other_function_with_its_key(shop, way):
+    """A poller may take turns between two functions."""
     events = []
 
     @way.task(key="vm")
-    def teardown():
-        events.append("teardown")
+    def watch():
+        events.append("watch")
 
     @way.task(key="vm")
     def build():
         cancel_from_outside(shop, "vm")
-        shop.send(teardown.message())
+        with pytest.raises(Fenced):
+            shop.send(watch.message())
+        shop.send(watch.using(key=None).message())
         events.append("build")
 
     shop.send(build.message())
     run_claimable(shop, way.app)
-    assert events == ["build", "teardown"]
+    assert (sorted(events), shop.count_tasks()) == (["build", "watch"], 2)
+
+
+@pytest.mark.parametrize("end", ["release", "lease expiry"])
+def test_5_15_a_task_that_expires_while_it_runs_keeps_its_key_until_it_has_stopped(shop, clock, end):
+    step = 0.6 * shop.settings.lease_seconds
+    shop.send("default", {}, key="k", expires_in=step / 2)
+    claim = shop.claim("w")
+    successor = shop.send("default", {}, key="k").task_id
+    for _ in range(3):
+        clock.advance(step)
+        shop.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW)]))
+        assert shop.claim("other") is None
+    if end == "release":
+        with pytest.raises(Fenced):
+            shop.release(claim)
+    else:
+        clock.advance(2 * step)
+    assert (shop.claim("other").task_id, shop.task(claim.task_id).state) == (successor, "expired")
+
+
+def test_5_15_a_task_that_expires_before_it_runs_passes_its_key_on_at_once(shop, clock):
+    shop.send("default", {}, key="k", expires_in=1)
+    successor = shop.send("default", {}, key="k").task_id
+    clock.advance(1)
+    assert shop.claim("w").task_id == successor
+
+
+def test_5_15_a_workflow_that_expires_keeps_its_key_until_its_call_has_stopped(open_queue, clock):
+    queue = open_queue(principal="shop", lease_seconds=3_600)
+    workflow, claim = workflow_with_claimed_call(queue, expires_in=60)
+    successor = queue.send("default", {}, key="k").task_id
+    clock.advance(60)
+    queue.reconcile()
+    assert (queue.task(workflow).state, queue.claim("other")) == ("expired", None)
+    with pytest.raises(Fenced):
+        queue.release(claim)
+    assert queue.claim("other").task_id == successor
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["timeout", "deadline", "error", "return"])
+@pytest.mark.parametrize("key", ["k", None])
+def test_5_15_only_a_key_waits_for_the_thread_that_a_coroutine_leaves_behind(open_queue, clock, key, end):
+    queue = open_queue(principal="shop", lease_seconds=3_600)
+    app = App()
+    app.queue("default", slots=3)
+    began, has_left, may_end = (threading.Event() for _ in range(3))
+    other = app.task(lambda: None, name="other")
+
+    @app.task(timeout_seconds=5 if end == "timeout" else None, max_attempts=1)
+    async def upload():
+        job = asyncio.get_running_loop().run_in_executor(None, lambda: began.set() or may_end.wait(30))
+        try:
+            if end == "error":
+                raise ConnectionError
+            if end != "return":
+                await job
+        finally:
+            has_left.set()
+
+    first = queue.send(upload.using(key=key, expires_in=5 if end == "deadline" else 3_600).message()).task_id
+    second = queue.send(other.using(key=key).message()).task_id
+    with running(queue, app):
+        try:
+            assert began.wait(30)
+            if end in ("timeout", "deadline"):
+                clock.advance(6)
+            assert has_left.wait(30)
+            bystander = queue.send(other.message()).task_id
+            wait_for(lambda: queue.task(bystander).state == "done")
+            if key:
+                assert queue.task(second).state == "blocked"
+            else:
+                wait_for(lambda: queue.task(first).ended_at)
+        finally:
+            may_end.set()
+        wait_for(lambda: queue.task(second).state == "done")
 
 
 def test_5_15_a_task_that_cancels_by_its_own_key_can_send_its_next_run(shop, way):
@@ -202,13 +282,13 @@ def test_5_15_a_task_that_cancels_by_its_own_key_can_send_its_next_run(shop, way
     assert runs == [1, 2, 3]
 
 
-def workflow_with_claimed_call(queue):
+def workflow_with_claimed_call(queue, **options):
     """Run a keyed workflow until a call two levels down is claimed. Return the workflow's id, and that claim."""
     app = App()
     render = App().task(lambda: None, name="render", queue="renders")
     inner = app.task(lambda task: task.call(render.message()), name="inner", steps=True)
     build = app.task(lambda task: task.call(inner.message()), name="build", steps=True, key="k")
-    workflow = queue.send(build.message())
+    workflow = queue.send(build.using(**options).message())
     run_claimable(queue, app)
     return workflow.task_id, queue.claim("w", ["renders"])
 

@@ -2,12 +2,13 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from queue import SimpleQueue
 
 import pytest
 
 from recovery import App, Backoff
+from recovery.worker import Worker
 
 TICK_SECONDS = 5
 
@@ -15,6 +16,17 @@ TICK_SECONDS = 5
 @pytest.fixture
 def shop(open_queue):
     return open_queue(principal="shop", lease_seconds=3600)
+
+
+@pytest.fixture
+def start(shop, clock, monkeypatch):
+    with ExitStack() as stack:
+
+        def start(handler, count=1):
+            workers = [Worker(shop, handler, owner=f"w{number}") for number in range(count)]
+            return stack.enter_context(Fleet(clock, workers, monkeypatch).running())
+
+        yield start
 
 
 class Fleet:

@@ -20,7 +20,7 @@ from tests.worker.execution.billing import shop as shop
 REFUSED = f"HTTPConnectionPool(host='pay', port=443): {'Max retries exceeded, ' * 10}[Errno 111] Connection refused"
 DOWN = """
 import recovery
-app = recovery.App(defaults={"backoff": 0})
+app = recovery.App(defaults={"backoff": 0, "pause_all": True, "pause_after": 8})
 app.task(lambda: 1 / 0, name="charge")
 """
 
@@ -34,6 +34,7 @@ def failed_at():
 def outage(shop, clock, failed_at):
     """Ten tasks have failed at 1000. A pause has put them off since, and two trials have failed."""
     billing = Billing(shop)
+    billing.app.queue("default", pause_all=True, pause_after=10)
     billing.error = ConnectionError(REFUSED)
     billing.app.on_failure(lambda *_: failed_at.append(clock.now))
     billing.send(10, max_attempts=5)

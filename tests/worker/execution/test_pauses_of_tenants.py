@@ -119,14 +119,6 @@ def test_4_17_an_outage_among_few_tenants_has_one_trial_for_all(start):
     assert texts.count("failed") == 9
 
 
-def test_4_17_an_outage_uses_up_no_tenants_retries(start):
-    tenants = "abcdefghijklmnopqrst"
-    texts = start(tenants, max_attempts=3)
-    texts.send("".join(tenant * 3 for tenant in tenants))
-    texts.live(900)
-    assert texts.count("failed") == 0
-
-
 def test_4_17_a_queues_handler_is_paused_for_all_tenants(shop, clock, monkeypatch):
     for tenant in "aaaaaz":
         shop.send("default", {}, tenant=tenant, max_attempts=1)
@@ -162,7 +154,7 @@ def test_4_17_unpause_of_the_queue_ends_a_tenants_pause(shop, start, idle_second
 
 
 def test_4_17_the_worker_remembers_a_limited_number_of_tenants(start, monkeypatch):
-    monkeypatch.setattr("recovery.worker.execution.pauses.TASKS_MAX", 3)
+    monkeypatch.setattr("recovery.worker.execution.pauses.TENANTS_MAX", 3)
     texts = start("abcde", pause_after=2)
     for tenant in "abcde":
         texts.send(f"{tenant}{tenant}z")

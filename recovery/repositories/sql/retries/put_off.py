@@ -1,7 +1,6 @@
-"""Track the tasks that workers postpone while a function keeps failing (clause 4.17).
+"""Track the tasks that workers put off while they have paused a function (clauses 4.16, 4.17 and 4.46).
 
-Workers pause automatic retries so that an outage does not use up the tasks' attempts. `queue.unpause()` makes the
-postponed tasks claimable again.
+`queue.unpause()` makes these tasks claimable again.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.exchange import Declined, Unpauses
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.entries import TASK, UNPAUSE, EntryKind
+from recovery.repositories.sql.entries import TASK, UNPAUSE, EntryKind, of_last_attempt
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -22,10 +21,10 @@ from recovery.storage.schema import Tables, in_state
 
 
 class PutOffSql(Sql):
-    """Resumes automatic retries after workers have paused them because of repeated failures."""
+    """Ends the pauses that workers have begun, and frees the tasks that those have put off."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
-        """Tell a queue's workers to resume automatic retries, by incrementing a counter that they poll."""
+        """Tell a queue's workers to end their own pauses, by incrementing a counter that they poll."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
@@ -65,14 +64,6 @@ class PutOffSql(Sql):
             (journal.c.kind == EntryKind.FUNCTION_PAUSED.value) | (journal.c.reason == states.NOT_STARTED),
         )
         self.connection.execute(previous, [{"task": row.number, "previous_fence": row.fence - 1} for row in rows])
-
-
-def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
-    """Build a subquery for one column of the journal entry about a pending task's last attempt."""
-    tasks = tables.tasks
-    journal = tables.journal
-    is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
-    return sa.select(journal.c[column]).where(*is_last).limit(1).scalar_subquery()
 
 
 @cache

@@ -21,11 +21,10 @@ from recovery.model.fields import TIME
 from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.sql.common import Sql, by_number, first_by
-from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind
+from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind, of_last_attempt
 from recovery.repositories.sql.large_values import PAYLOAD, is_excerpt_of, or_excerpt, size_of
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.queries import as_task, decoded, stored_reason, stored_tasks
-from recovery.repositories.sql.retries.put_off import of_last_attempt
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
