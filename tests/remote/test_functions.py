@@ -9,6 +9,7 @@ from recovery import App, InvalidEnvelope, Message, Misconfigured, Queue
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
+from tests.plugins.earlier_warnings import _no_earlier_warnings as _no_earlier_warnings
 from tests.plugins.service import ApiInThread
 
 
@@ -26,7 +27,7 @@ def test_4_21_functions_with_a_token(queue, remote):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("times", [{"cron": "@daily", "zone": "Europe/Berlin"}, {"every": "1h"}])
-def test_13_9_a_worker_with_a_token_starts_only_if_its_schedule_is_stored(open_queue, remote, clock, times):
+def test_13_9_a_worker_with_a_token_starts_only_if_its_schedule_is_stored(open_queue, remote, clock, times, caplog):
     def app_with(**options):
         app = App()
         app.task(lambda: "billed", name="bill", **options)
@@ -38,8 +39,10 @@ def test_13_9_a_worker_with_a_token_starts_only_if_its_schedule_is_stored(open_q
     Worker(remote, app_with(**times), queues=["code"])
     queue = open_queue(principal="shop")
     run_claimable(queue, app_with(**times))
-    with pytest.raises(Misconfigured, match="these times"):
-        Worker(remote, app_with(every="2h"))
+    Worker(remote, app_with(**times))
+    assert "stored times" not in caplog.text
+    Worker(remote, app_with(every="2h"))
+    assert "stored times" in caplog.text
     clock.advance(86_400)
     (ack,) = queue.fire_schedules()
     run_claimable(remote, app_with(**times))

@@ -47,6 +47,10 @@ routes: Final = Routes()
 QUEUE: Final = routes.named("Queue", schema_of(QueueStatus))
 CLAIM: Final = routes.named("Claim", schema_of(Claim))
 ALSO: Final = "An additional queue. Can be repeated. The claim takes the first task across all the queues."
+DRAINING_WORKER: Final = Parameter(
+    (parameter_description("worker", "The worker's name in its exchanges."),),
+    lambda context: context.request.query_params.get("worker", "worker"),
+)
 ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can take a second.")
 
 
@@ -110,9 +114,11 @@ async def list_claimable(
 
 
 @routes.add("GET", "/queues/{queue}/left-by-drain", {200: ("The ids of the tasks.", list_of(STRING))})
-def list_left_by_drain(context: Context, queues: Annotated[list[str], worked_queues()]) -> Response:
+def list_left_by_drain(
+    context: Context, queues: Annotated[list[str], worked_queues()], worker: Annotated[str, DRAINING_WORKER] = "worker"
+) -> Response:
     """List the tasks that a draining worker leaves open. Empty while it has others to await."""
-    return JsonResponse(context.queue.runtime.left_by_drain(queues))
+    return JsonResponse(context.queue.runtime.left_by_drain(queues, owner_prefix(context.access) + worker))
 
 
 @routes.add("GET", "/queues/{queue}/function-schedules", {200: ("The times by name.", {"type": "object"})})

@@ -76,10 +76,10 @@ class LookupSql(Sql):
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
-    def left_by_drain(self, queues: Sequence[str]) -> list[str]:
+    def left_by_drain(self, queues: Sequence[str], owner: str) -> list[str]:
         """Return the ids of the tasks that a drain of these queues leaves open, or none if it has to go on.
 
-        It does not wait for the backoff before an extended attempt (clause 4.19), for a task whose code its last worker
+        It does not wait for the backoff before an extended attempt (clause 4.19), for a task whose code `owner` has
         lacked (4.21), or for the callers of such tasks. A blocked task needs no check, because it waits behind another.
         """
         tasks = self.tables.tasks
@@ -88,6 +88,7 @@ class LookupSql(Sql):
         is_pending = in_state(tasks, states.PENDING)
         is_extended = tasks.c.has_default_attempts.is_(None) & (tasks.c.attempts >= int(DEFAULT_MAX_ATTEMPTS))
         needs_other_code = of_last_attempt(self.tables, "kind").is_not_distinct_from(Declined.UNKNOWN.value)
+        needs_other_code &= of_last_attempt(self.tables, "owner").is_not_distinct_from(owner)
         is_put_off = (is_extended | needs_other_code) & (tasks.c.available_at > NOW_ONCE)
         awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_put_off, is_running(tasks)))
         if self.execute(sa.select(sa.or_(*awaited))).scalar():

@@ -60,8 +60,3 @@ def _run_for(
 def has_thread_jobs(attempt: object) -> bool:
     """Return whether a job that this attempt's handler has given to a thread pool has not ended yet."""
     return bool(_jobs.get(attempt))
-
-
-def running_jobs(attempt: object) -> list[Future[Any]]:
-    """Return the jobs that this attempt's handler has given to a thread pool, and that have not ended yet."""
-    return list(_jobs.get(attempt, set()).copy())

@@ -229,6 +229,29 @@ def test_4_19_a_drain_names_a_task_whose_code_it_lacks_and_runs_the_others(queue
     assert clock.now - began_at < 120
 
 
+@pytest.mark.parametrize("has_token", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_4_19_a_drain_with_the_code_waits_for_a_task_that_another_has_left(queue, app, mail, request, has_token):
+    worker = request.getfixturevalue("remote")("worker", works_on=["default"]) if has_token else queue
+    task_id = queue.send("default", {"recovery:function": "export"}).task_id
+    Worker(worker, app, owner="old").run(drain=True)
+    assert queue.task(task_id).state == "pending"
+    assert worker.runtime.left_by_drain(["default"], "new") == []
+    app.task(lambda: None, name="export")
+    Worker(queue, app, owner="new").run(drain=True)
+    assert queue.task(task_id).state == "done"
+
+
+def test_4_19_a_worker_extends_nothing_through_the_last_releases_service(queue, remote, clock):
+    """That service could not spare the tasks of schedules."""
+    worker = remote("worker", works_on=["default"])
+    worker._service.protocol = 14
+    task_id = queue.send("default", {}).task_id
+    for _ in range(4):
+        run_claimable(worker, lambda payload: 1 / 0)
+        clock.advance(3_600)
+    assert (queue.task(task_id).state, queue.task(task_id).attempts) == ("failed", 3)
+
+
 def test_4_19_a_drain_runs_due_tasks_that_wait_only_for_a_rate_limit(queue, app, mail):
     queue.send_all([mail.message(fails=False)] * 4)
     for _ in range(3):

@@ -12,6 +12,7 @@ from recovery.testing import run_claimable
 from recovery.worker import EmbeddedWorker
 from tests.http.conftest import token  # noqa: F401 - a fixture
 from tests.plugins.commands import wait_for
+from tests.plugins.earlier_warnings import _no_earlier_warnings as _no_earlier_warnings
 from tests.plugins.service import ApiInThread
 from tests.worker.running import running
 
@@ -166,7 +167,7 @@ def test_5_15_a_cancelled_task_cannot_send_its_next_run(shop, way):
     assert [(task.key, task.state) for task in shop.tasks()] == [("feed:8", "done"), ("feed:7", "cancelled")]
 
 
-def test_5_15_a_cancelled_task_sends_no_other_function_with_its_key(shop, way):
+def test_5_15_a_cancelled_task_sends_no_other_function_with_its_key(shop, way, caplog):
     """A poller may take turns between two functions."""
     events = []
 
@@ -185,6 +186,7 @@ def test_5_15_a_cancelled_task_sends_no_other_function_with_its_key(shop, way):
     shop.send(build.message())
     run_claimable(shop, way.app)
     assert (sorted(events), shop.count_tasks()) == (["build", "watch"], 2)
+    assert "move it to on_abandoned" in caplog.text
 
 
 @pytest.mark.parametrize("end", ["release", "lease expiry"])
@@ -230,7 +232,7 @@ def test_5_15_a_workflow_that_expires_keeps_its_key_until_its_call_has_stopped(o
 def test_5_15_only_a_key_waits_for_the_thread_that_a_coroutine_leaves_behind(open_queue, clock, key, end):
     queue = open_queue(principal="shop", lease_seconds=3_600)
     app = App()
-    app.queue("default", slots=3)
+    app.queue("default", slots=1)
     began, has_left, may_end = (threading.Event() for _ in range(3))
     other = app.task(lambda: None, name="other")
 
@@ -245,6 +247,10 @@ def test_5_15_only_a_key_waits_for_the_thread_that_a_coroutine_leaves_behind(ope
         finally:
             has_left.set()
 
+    def is_done(task_id):
+        clock.advance(0.25)  # The worker polls.
+        return queue.task(task_id).state == "done"
+
     first = queue.send(upload.using(key=key, expires_in=5 if end == "deadline" else 3_600).message()).task_id
     second = queue.send(other.using(key=key).message()).task_id
     with running(queue, app):
@@ -254,14 +260,29 @@ def test_5_15_only_a_key_waits_for_the_thread_that_a_coroutine_leaves_behind(ope
                 clock.advance(6)
             assert has_left.wait(30)
             bystander = queue.send(other.message()).task_id
-            wait_for(lambda: queue.task(bystander).state == "done")
-            if key:
+            wait_for(lambda: is_done(bystander))
+            if key and end != "return":
                 assert queue.task(second).state == "blocked"
             else:
-                wait_for(lambda: queue.task(first).ended_at)
+                wait_for(lambda: is_done(second) and queue.task(first).ended_at)
         finally:
             may_end.set()
-        wait_for(lambda: queue.task(second).state == "done")
+        wait_for(lambda: is_done(second))
+    assert queue.task(first).state == {"return": "done", "deadline": "expired"}.get(end, "failed")
+
+
+def test_5_15_a_task_that_cancels_itself_by_its_id_can_send_with_its_key(shop, way):
+    refund = way.task(key="order", name="refund")(lambda: "refunded")
+
+    @way.task(key="order")
+    def withdraw():
+        for task in shop.tasks(key="order", state="open"):
+            shop.cancel(task.task_id)
+        shop.send(refund.message())
+
+    shop.send(withdraw.message())
+    run_claimable(shop, way.app)
+    assert [task.result for task in shop.tasks(state="done")] == ["refunded"]
 
 
 def test_5_15_a_task_that_cancels_by_its_own_key_can_send_its_next_run(shop, way):

@@ -30,7 +30,7 @@ def attention(queue):
 @pytest.mark.parametrize("has_successes", [True, False])
 def test_4_17_the_retries_of_bad_records_pause_nothing(open_queue, caplog, has_successes):
     """Their second attempts come one after the other. Without a success in between, that is an outage."""
-    queue, app = open_queue(principal="shop", clock=None), App()
+    queue, app = open_queue(principal="shop", clock=None), App(defaults={"pause_all": True})
     sync = app.task(lambda n: 1 / (n % 2 * has_successes), name="sync", backoff=0, max_attempts=2)
     queue.send_all(map(sync.message, range(12)))
     with running(queue, app):

@@ -2,6 +2,7 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 
 import pytest
 
@@ -63,7 +64,7 @@ def test_5_15_a_cancelled_poller_cannot_send_its_next_run_from_a_thread(shop, wa
     refusals = []
 
     def cancel_and_send(task_id):
-        shop.cancel(task_id)
+        Context().run(shop.cancel, task_id)  # As if somebody else had.
         try:
             shop.send(poll.using(key="feed", delay=60).message())
         except Fenced as error:

@@ -144,3 +144,17 @@ def test_3_5_a_long_queue_backoff_does_not_end_a_function_with_a_short_one(open_
     task_id = queue.send("default", PAYLOAD, expires_in=60).task_id
     run_claimable(queue, app_of("function", lambda claim: said.append(claim.is_last_attempt) or 1 / 0, backoff=1))
     assert (said, queue.task(task_id).state) == ([False], "pending")
+
+
+@pytest.mark.parametrize(("expires_in", "said_last"), [(25, True), (60, False)])
+def test_3_5_after_a_step_the_backoff_of_a_first_attempt_counts(shop, expires_in, said_last):
+    app = App()
+    said = []
+
+    @app.task(steps=True, claim=True, backoff=Backoff(15, 4))
+    def order(claim, task):
+        task.once(lambda: 1 / (claim.attempt - 1))
+        said.append(claim.is_last_attempt)
+
+    run_request(shop, app, shop.send(order.using(expires_in=expires_in).message()).task_id)
+    assert said == [said_last]
