@@ -144,10 +144,11 @@ class Program:
             world.in_inner_scope(lambda inner: self.do_insert(inner, world, name))
 
     def do_detached(self, session, world, name):
-        row = session.get_one(Row, "taken")
-        session.close()
-        row.name = name
-        self.expected.add(name)
+        rows = []
+        if world.kind == "flask":  # The end of its inner scope detaches the row.
+            world.in_inner_scope(lambda inner: rows.append(inner.get_one(Row, "taken")))
+            rows[0].name = name
+            self.expected.add(name)
 
     def do_nested(self, session, world, name):
         with session.begin_nested():
@@ -202,10 +203,8 @@ class Program:
     def do_raise(self, session, world, name):
         raise KeyError
 
-    def must_succeed(self, kind):
+    def must_succeed(self):
         """Closing is harmless while nothing is added or written."""
-        if kind == "async_scoped" and "remove" in self.steps and "gather" in self.steps[self.steps.index("remove") :]:
-            return False  # Such a send is written at once, before it is clear which session the function will use.
         has_changes = False
         for step in self.steps:
             if step in (*HARMFUL, *ELSEWHERE) or (step in CLOSING and has_changes):
@@ -294,6 +293,6 @@ def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slo
         separate = program.warned_of | program.sent_by_child
         assert stored[program.name] == separate | (program.expected if task.state == "done" else set()), story
         assert not program.warned_of or "outside its session" in caplog.text, story
-        if program.must_succeed(kind) and (slots == 1 or backend == "postgresql"):  # SQLite's writers can get Busy.
+        if program.must_succeed() and (slots == 1 or backend == "postgresql"):  # SQLite's writers can get Busy.
             assert task.state == "done", story
     assert world.in_use == [0]

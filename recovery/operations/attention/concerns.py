@@ -25,6 +25,7 @@ from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
+from recovery.repositories.sql.tasks.reruns import RerunSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.moves import marks
@@ -40,6 +41,8 @@ NEARLY_FULL: Final = 0.9
 LARGE_TASKS: Final = 50_000
 CUT_OFFS_MIN: Final = 5
 """How many shutdowns must have interrupted a task before it is reported."""
+RERUNS_MIN: Final = 3
+"""How many of a function's tasks must have run again after a conflict before it is reported."""
 SUCCESS_SECONDS: Final = 600
 OUTAGE_FAILURES: Final = 5
 SUCCESSES_PER_RETRY: Final = 10
@@ -107,6 +110,7 @@ def overview(
         *_failures(facts, held),
         unknown and wording.unknown_outcomes(unknown),
         *starmap(wording.step_warning, facts.step_warnings()),
+        *_frequent_reruns(unit, facts),
         *reply_concerns,
         *(_notices(facts, people) if people else ()),
         *(wording.refused(name, len(rows), rows[0].reason) for name, rows in WebhookSql(unit).refusals().items()),
@@ -194,6 +198,15 @@ def _with_few_retries(facts: ConcernSql) -> Iterator[Subject]:
             continue
         if not facts.only_fails(subject, OUTAGE_FAILURES):
             yield subject
+
+
+def _frequent_reruns(unit: Unit, facts: ConcernSql) -> Iterator[Concern]:
+    """Report the task functions that often run again because of a conflict in their session."""
+    for count in RerunSql(unit).recent_counts(facts.now):
+        if count.total >= RERUNS_MIN:
+            done = facts.workload.done_counts(facts.now - count.since + 1).get((count.queue, count.function), 0)
+            if SUCCESSES_PER_RETRY * count.total >= done:
+                yield wording.frequent_reruns(count, facts.now)
 
 
 def _replies(facts: ConcernSql) -> tuple[int, list[Concern]]:

@@ -27,6 +27,7 @@ from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleTimeRow
+from recovery.repositories.sql.tasks.reruns import RerunCount
 from recovery.short_ids import short_id
 from recovery.storage.moves.marks import Departure
 
@@ -293,6 +294,16 @@ def unsettled(counts: Mapping[str, int]) -> Concern:
 def step_warning(kind: str, tasks: Affected) -> Concern:
     """Describe the workflows that got one kind of warning."""
     return _with_error(kind, tasks, f"{tasks.total} {STEP_WARNINGS[kind]} in the last {BAD_END_HOURS} hours")
+
+
+def frequent_reruns(count: RerunCount, now: float) -> Concern:
+    """Describe a task function that often runs again because of a conflict in its session."""
+    minutes = int(now - count.since) // MINUTE + 1
+    sentence = (
+        f"{count.total} tasks of {subject_of(count.function, count.queue)} ran twice or more in the last {minutes} "
+        "min, because other transactions changed the same rows. Their histories name the column and the remedy"
+    )
+    return _with_error(kinds.RERUNS, Affected(count.total, (count.task_id,)), sentence)
 
 
 def undelivered(kind: str, rows: Affected) -> Concern:

@@ -70,6 +70,13 @@ HOOK: Final = "hook:"
 
 In the entry with the number 0, `ended_at` is the time at which the hook was first deployed.
 """
+RERUN: Final = "rerun:"
+"""A subject prefix, followed by the number of a run within its attempt, for a run that has had a conflict (4.49)."""
+RERUNS: Final = "reruns:"
+"""A subject prefix, followed by a queue and a function as JSON, for an entry (number 0) that counts such tasks.
+
+`attempt` is their number from `claimed_at` to `ended_at`, and `reason` is the id of the last one.
+"""
 UNPAUSE: Final = "unpause:"
 """A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
 

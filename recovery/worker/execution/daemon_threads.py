@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
@@ -22,7 +23,8 @@ class DaemonThreads(Executor):
         future: Future[Any] = Future()
         self._calls.put(partial(_complete, future, partial(call, *args, **kwargs)))
         if not self._idle.acquire(blocking=False):
-            threading.Thread(target=self._work, name=self._name, daemon=True).start()
+            # Since Python 3.14, a thread may inherit the context of the task that starts it.
+            Context().run(threading.Thread(target=self._work, name=self._name, daemon=True).start)
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:

@@ -7,13 +7,14 @@ import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from recovery import handlers, system
 from recovery.app.application import SLOTS_MAX
+from recovery.queue.async_queue import until_done
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.execution.daemon_threads import DaemonThreads
 from recovery.worker.execution.stacks import awaited_thread_call
@@ -117,6 +118,14 @@ def run_now(coroutine: Coroutine[Any, Any, R]) -> R:
     except StopIteration as end:
         return cast("R", end.value)
     raise AssertionError("The coroutine has suspended.")
+
+
+async def until_ended(attempt: Attempt, future: Future[Any]) -> None:
+    """Wait for a future. This suspends only if the attempt runs in the event loop."""
+    if attempt.callee.is_async:
+        await until_done(future)
+    else:
+        wait([future])
 
 
 def on_interrupt(_number: int, _frame: object) -> None:

@@ -135,13 +135,9 @@ class Interrupts:
         """Return whether the request is because of a timeout."""
         return (requested := self.requested) is not None and requested.kind == "failed"
 
-    def is_unnoticed(self) -> bool:
-        """Return whether the handler has learnt of no reason to stop, by an exception or from `should_stop`."""
-        return not (self.has_taken_effect() or self._was_told_to_stop)
-
     def is_timeout_unnoticed(self) -> bool:
         """Return whether the handler has exceeded its timeout without ever learning of it."""
-        return self.has_timed_out() and self.is_unnoticed()
+        return self.has_timed_out() and not (self.has_taken_effect() or self._was_told_to_stop)
 
     def tolerate(self) -> None:
         """Give a handler whose task was cancelled more time to stop, unless it is already stuck."""

@@ -12,7 +12,8 @@ import concurrent.futures
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from functools import cache, wraps
+from contextvars import Context
+from functools import wraps
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -24,10 +25,8 @@ _jobs: Final[WeakKeyDictionary[object, set[Future[Any]]]] = WeakKeyDictionary()
 """The jobs of each attempt that have not ended."""
 
 
-@cache
-def track_thread_jobs() -> None:
+def tracking(submit: Callable[..., Future[Any]]) -> Callable[..., Future[Any]]:
     """Wrap `ThreadPoolExecutor.submit`, which `asyncio.to_thread` calls too. Outside a handler, it works as before."""
-    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
     pickling_pool = getattr(concurrent.futures, "InterpreterPoolExecutor", ())  # It is new in Python 3.14.
 
     @wraps(submit)
@@ -44,7 +43,20 @@ def track_thread_jobs() -> None:
             future.add_done_callback(jobs.discard)
         return future
 
-    ThreadPoolExecutor.submit = submit_tracked  # type: ignore[assignment, method-assign]
+    return submit_tracked
+
+
+def without_task(start_thread: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Wrap the method that starts a pool's thread, which outlives the task, and may inherit its context since 3.14."""
+
+    @wraps(start_thread)
+    def start_without_task(pool: Any) -> None:
+        if running_task.get() is NO_TASK:
+            start_thread(pool)
+        else:
+            Context().run(start_thread, pool)
+
+    return start_without_task
 
 
 def _run_for(

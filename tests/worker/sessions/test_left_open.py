@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from recovery import App, Message
 from recovery.repositories import AsyncInboxRepository, InboxRepository
+from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable
 from recovery.worker import Worker
 from tests.worker.sessions.mail import coroutines, mail_of, mails, run
@@ -142,12 +144,145 @@ def test_4_25_a_temporary_table_is_no_lost_work(shop, db):
 
 
 @plain
-def test_4_25_a_session_that_has_only_read_keeps_its_objects(shop, db):
+@pytest.mark.parametrize("change", [None, "assigned", "flushed", "update"])
+def test_4_25_cached_rows_keep_their_values_unless_the_attempt_has_changed_them(shop, db, change):
     with shop.engine.begin() as connection:
-        connection.execute(sa.insert(Point).values(order_id=7))
+        connection.execute(sa.insert(Point), [{"id": 1, "order_id": 7}, {"id": 2, "order_id": 7}])
     cache = []
-    shop.run(shop.app.task(lambda: cache.append(db.get(Point, 1)), name="load").message())
-    assert shop.run(shop.app.task(lambda: cache[0].order_id, name="use").message()).result == 7
+
+    @shop.app.task
+    def load():
+        cache.extend(db.scalars(sa.select(Point).order_by(Point.id)))
+        if change == "update":
+            db.execute(sa.update(Point).where(Point.id == 2).values(order_id=8))
+        elif change:
+            cache[1].order_id = 8
+        if change == "flushed":
+            db.flush()
+
+    shop.run(load.message())
+    assert [(vars(row).get("order_id"), row in db()) for row in cache] == [(7, True), (None if change else 7, True)]
+    assert shop.run(shop.app.task(lambda: cache[1].order_id, name="use").message()).result == 7
+
+
+@plain
+def test_4_25_a_query_in_the_next_task_reads_a_cached_row_afresh(shop, db):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(id=1, order_id=7))
+    cache = []
+    look = shop.app.task(lambda: cache.append(db.get(Point, 1)) or cache[-1].order_id, name="look")
+    shop.run(look.message())
+    with shop.engine.begin() as connection:
+        connection.execute(sa.update(Point).values(order_id=8))
+    assert shop.run(look.message()).result == 8
+
+
+@pytest.mark.parametrize("first_use", ["query", "cached row"])
+@pytest.mark.parametrize("opener", ["import", "on_start", "on_start with a change"])
+def test_4_25_an_attempt_never_begins_in_an_open_transaction(shop, way, db, caplog, opener, first_use):
+    """Otherwise, the second task would commit the first one's half of a transfer."""
+    warn_once.cache_clear()
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point), [{"id": 1, "order_id": 7}, {"id": 2, "order_id": 7}])
+    cache = []
+
+    def load():
+        cache.extend(db.scalars(sa.select(Point).order_by(Point.id)))
+        if opener.endswith("change"):
+            db.add(Point(order_id=99))
+
+    load() if opener == "import" else shop.app.on_start(load)
+
+    @way.task(max_attempts=1, key=lambda: "transfers")
+    def transfer(number):
+        point = cache[number - 1] if first_use == "cached row" else db.get(Point, number)
+        point.order_id += 1
+        if number == 1:
+            raise KeyError
+        db.commit()
+
+    tasks = run(shop, transfer.message(1), transfer.message(2))
+    assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [7, 8])
+    assert ("were rolled back" in caplog.text) == opener.endswith("change")
+
+
+@plain
+def test_4_25_the_first_change_to_a_row_from_an_open_transaction_is_kept(shop, db):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(id=1, order_id=7))
+    point = db.get(Point, 1)
+
+    @shop.app.task
+    def book():
+        point.order_id += 1
+        db.commit()
+
+    assert (shop.run(book.message()).state, shop.points()) == ("done", [8])
+
+
+@coroutines
+def test_4_25_an_async_session_of_on_start_begins_clean_too(shop):
+    session = shop.app.session()
+
+    @shop.app.on_start
+    async def load():
+        await session.get(Point, 1)
+        session.add(Point(order_id=99))
+
+    @shop.app.task(max_attempts=1, key=lambda: "bookings")
+    async def book(order_id):
+        session.add(Point(order_id=order_id))
+        if order_id == 1:
+            raise KeyError
+        await session.commit()
+
+    tasks = run(shop, book.message(1), book.message(2))
+    assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [2])
+
+
+@plain
+def test_4_25_a_pools_thread_does_not_pass_a_transaction_to_the_next_task(shop):
+    db = scoped_session(sessionmaker(shop.engine))
+
+    def work(order_id):
+        db.add(Point(order_id=order_id))
+        if order_id == 1:
+            raise KeyError
+        db.commit()
+
+    with ThreadPoolExecutor(1) as pool:
+        book = shop.app.task(lambda order_id: pool.submit(work, order_id).result(), name="book", max_attempts=1)
+        tasks = run(shop, book.message(1), book.message(2))
+    assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [2])
+
+
+@plain
+def test_4_25_an_open_transaction_that_no_task_uses_is_left_alone(shop):
+    """It might be a web request's."""
+    with Session(shop.engine) as session:
+        session.add(Point(order_id=7))
+        run(shop, shop.app.task(lambda: None, name="rest").message())
+        session.commit()
+        assert (session.in_transaction(), type(session)) == (False, Session)
+    assert shop.points() == [7]
+
+
+@coroutines
+@pytest.mark.parametrize("raises", [False, True])
+def test_4_25_an_async_connection_that_an_exception_closes_loses_nothing_unnoticed(shop, raises):
+    mail = mail_of(shop.app)
+
+    @shop.app.task
+    async def invite():
+        with suppress(KeyError):
+            async with shop.app.session.kw["bind"].connect() as connection:
+                await connection.execute(sa.insert(Point).values(order_id=7))
+                await mail.on(connection).send("ada")
+                if raises:
+                    raise KeyError
+
+    (task,) = run(shop, invite.message())
+    assert (task.state, mails(shop.queue)) == ("done" if raises else "failed", [])
 
 
 @plain

@@ -11,7 +11,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, sessionmaker
 
-from recovery import App, Permanent, handlers
+from recovery import App, Misconfigured, Permanent, handlers
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
 from tests.worker.sessions.mail import coroutines, mail_of, mails, run
@@ -199,6 +199,64 @@ def test_4_33_a_job_that_outlives_its_attempt_sends_like_any_thread(shop, fails)
     assert mails(shop.queue) == ["ada", "bob"]
 
 
+@pytest.mark.parametrize("change", ["added", "flushed", "text", "connection"])
+@pytest.mark.parametrize("send", ["plain", "caught", "on the helper's", "after the commit"])
+def test_4_33_a_send_beside_another_sessions_changes_says_which_transaction_it_means(shop, change, send):
+    mail = mail_of(App(session=sessionmaker(shop.engine), principal="shop"))
+
+    @shop.task()
+    def sign_up(session):
+        with shop.engine.connect() if change == "connection" else Session(shop.engine) as own:
+            if change in ("text", "connection"):
+                own.execute(sa.text("INSERT INTO points (order_id) VALUES (7)"))
+            else:
+                own.add(Point(order_id=7))
+            if change == "flushed":
+                own.flush()
+            if send == "on the helper's":
+                mail.on(own).send("ada")
+            elif send != "after the commit":
+                with suppress(Misconfigured if send == "caught" else ()):
+                    mail.send("ada")
+                return
+            own.commit()
+        if send == "after the commit":
+            mail.send("ada")
+
+    (task,) = run(shop, sign_up.message())
+    if send in ("plain", "caught"):
+        assert (task.state, task.attempts, shop.points(), mails(shop.queue)) == ("failed", 1, [], [])
+        assert "function.on(that_session)" in task.reason
+        assert "function.on(session)" in task.reason
+    else:
+        assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
+
+
+@plain
+@pytest.mark.parametrize("other", ["only reads", "another database", "rolled back", "savepoint", "on the task's"])
+def test_4_33_a_send_beside_a_session_without_such_changes_joins_the_task(shop, other):
+    mail = mail_of(shop.app)
+    elsewhere = sa.create_engine("sqlite://")
+    Point.metadata.create_all(elsewhere)
+
+    @shop.task()
+    def sign_up(session):
+        with Session(elsewhere if other == "another database" else shop.engine) as own:
+            own.get(Point, 1)
+            savepoint = own.begin_nested() if other == "savepoint" else None
+            if other != "only reads":
+                own.add(Point(order_id=7))
+            if other != "on the task's":
+                own.flush()
+            if other in ("rolled back", "savepoint"):
+                (savepoint or own).rollback()
+            (mail.on(session) if other == "on the task's" else mail).send("ada")
+
+    (task,) = run(shop, sign_up.message())
+    elsewhere.dispose()
+    assert (task.state, mails(shop.queue)) == ("done", ["ada"])
+
+
 def test_4_26_a_committed_session_is_freed_without_the_garbage_collector(shop):
     """Collecting the guard of each session would take a twentieth of a busy worker's time."""
     sessions = []
@@ -237,40 +295,24 @@ def test_4_26_a_listener_of_the_commit_sees_what_it_sees_in_a_request(shop):
 @pytest.mark.slow
 @plain
 @pytest.mark.parametrize("clock", [None])
-@pytest.mark.parametrize("style", ["begin", "commit", "flush", "asks first", "other database"])
-def test_4_14_a_cancelled_thread_is_stopped_at_its_next_commit_and_can_clean_up(shop, style):
+def test_4_14_a_cancelled_thread_keeps_its_commits(shop):
+    """It has just sent a mail, and must be able to record that. It learns of the cancel by asking."""
     app = App(session=shop.app.session)
     app.queue("default", slots=2)
-    factory = sessionmaker(sa.create_engine("sqlite://", poolclass=sa.NullPool)) if style == "other database" else None
-    stops = []
 
     @app.task(claim=True)
-    def load(claim):
-        shop.queue.cancel(claim.task_id)
-        wait_for(handlers.current.get().has_lost_claim)
-        with Session(shop.engine) as session:
-            try:
-                if style == "asks first":
-                    assert handlers.should_stop()
-                if style == "other database":
-                    factory().commit()
-                elif style == "begin":
-                    with session.begin():
-                        session.add(Point(order_id=1))
-                else:
-                    session.add(Point(order_id=1))
-                    if style == "flush":
-                        session.flush()
-                    session.commit()
-            except handlers.Stopped:
-                stops.append(style)
-                session.add(Point(order_id=2))
-                session.commit()
+    def mailing(claim):
+        for reader in (1, 2):
+            if handlers.should_stop():
+                return
+            shop.queue.cancel(claim.task_id)
+            wait_for(handlers.current.get().has_lost_claim)
+            with Session(shop.engine) as session, session.begin():
+                session.add(Point(order_id=reader))
 
-    shop.queue.send(load.message())
+    task_id = shop.queue.send(mailing.message()).task_id
     Worker(shop.queue, app).run(drain=True)
-    expected = {"asks first": ([], [1]), "other database": ([], [])}
-    assert (stops, shop.points()) == expected.get(style, ([style], [2]))
+    assert (shop.queue.task(task_id).state, shop.points()) == ("cancelled", [1])
 
 
 @pytest.mark.slow

@@ -1,27 +1,51 @@
-"""A function with a session never overwrites a number, a JSON value or an array unseen (clause 4.49)."""
+"""A function with a session never overwrites another transaction's change unseen (clause 4.49)."""
 
 import contextvars
+import itertools
+import sys
 import threading
-from contextlib import contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext, suppress
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.mutable import MutableDict
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 from sqlalchemy.orm.attributes import flag_modified
 
+from recovery import App, Misconfigured, handlers
 from recovery.testing import run_claimable
 from recovery.worker import Worker
-from recovery.worker.sessions import overwrites
-from tests.plugins.databases import only_postgresql
-from tests.worker.sessions.mail import mail_of, mails
+from recovery.worker.sessions import reruns
+from tests.plugins.commands import wait_for
+from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.worker.sessions.mail import WAITING, mail_of, mails, run
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
 
 
 class Base(DeclarativeBase):
     pass
+
+
+class Box:
+    """Two loads of it are not equal."""
+
+    def __init__(self, *things):
+        self.things = list(things)
+
+
+class Salted(sa.TypeDecorator):
+    """Not even the content of two loads is equal."""
+
+    impl = sa.String
+    cache_ok = True
+    salts = itertools.count()
+
+    def process_result_value(self, value, dialect):
+        return f"{value}/{next(self.salts)}"
 
 
 class Account(Base):
@@ -32,12 +56,25 @@ class Account(Base):
     state: Mapped[str] = mapped_column(default="new")
     tags: Mapped[list] = mapped_column(sa.JSON, default=list)
     counts: Mapped[dict] = mapped_column(MutableDict.as_mutable(sa.JSON()), default=dict)
+    is_open: Mapped[bool | None]
+    due_on: Mapped[date | None]
+    seen_at: Mapped[datetime | None]
+    paid_at: Mapped[datetime | None] = mapped_column(sa.DateTime(timezone=True))
+    box: Mapped[Box] = mapped_column(sa.PickleType, default=Box)
+    secret: Mapped[str] = mapped_column(Salted, default="")
+    heir_id: Mapped[int | None] = mapped_column(sa.ForeignKey("accounts.id"))
+    heir: Mapped["Account"] = relationship(remote_side="Account.id")
+
+
+def set_quick_seconds(monkeypatch, seconds):
+    monkeypatch.setattr(reruns, "QUICK_SECONDS", seconds)
+    monkeypatch.setattr(reruns, "QUICK_SECONDS_WITH_ONE_WRITER", seconds)
 
 
 @pytest.fixture
 def bank(shop, monkeypatch):
     """The shop with five accounts. No run counts as slow, however busy the machine is."""
-    monkeypatch.setattr(overwrites, "RERUN_SECONDS_MAX", 100)
+    set_quick_seconds(monkeypatch, 100)
     Base.metadata.create_all(shop.engine)
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Account), [{"id": number} for number in range(1, 6)])
@@ -174,12 +211,10 @@ def test_4_49_the_functions_own_changes_are_no_conflict(bank, backend, change):
 
 
 @plain
-@pytest.mark.parametrize("reason", ["slow", "own transaction", "one attempt"])
-def test_4_49_a_function_that_must_not_run_again_fails_its_attempt(bank, monkeypatch, reason):
+@pytest.mark.parametrize("reason", ["own transaction", "one attempt"])
+def test_4_49_a_function_that_must_not_run_again_fails_its_attempt(bank, reason):
     """Its error shows the SQL that has no conflicts."""
     mail = mail_of(bank.app)
-    if reason == "slow":
-        monkeypatch.setattr(overwrites, "RERUN_SECONDS_MAX", 0)
 
     @bank.task(max_attempts=1 if reason == "one attempt" else 2, permanent=Exception)
     def reward(session):
@@ -191,7 +226,8 @@ def test_4_49_a_function_that_must_not_run_again_fails_its_attempt(bank, monkeyp
 
     task = bank.run(reward.message())
     assert (task.state, len(bank.runs), stored(bank)[0]) == ("failed" if reason == "one attempt" else "pending", 1, 5)
-    assert "row.points = Account.points + 1" in (task.reason or task.last_error)
+    for advice in ("row.points = Account.points + 1", "update()", "check_conflicts=False"):
+        assert advice in (task.reason or task.last_error)
 
 
 @plain
@@ -211,7 +247,7 @@ def test_4_49_the_advice_avoids_the_conflict(bank, advice):
 
 
 @plain
-@pytest.mark.parametrize(("change", "further"), [("SQL", 0), ("state", 0), ("number", 1)])
+@pytest.mark.parametrize(("change", "further"), [("SQL", 0), ("time", 0), ("state", 1), ("number", 1)])
 def test_4_49_a_flush_costs_at_most_one_further_statement_for_a_table(bank, change, further):
     """On SQLite, a pragma before that statement takes the lock, as for any `with_for_update`."""
     statements = []
@@ -224,6 +260,8 @@ def test_4_49_a_flush_costs_at_most_one_further_statement_for_a_table(bank, chan
         for account in accounts:
             if change == "state":
                 account.state = "seen"
+            elif change == "time":
+                account.seen_at = datetime.now()
             else:
                 account.points = (Account if change == "SQL" else account).points + 1
         session.flush()
@@ -265,16 +303,312 @@ def test_4_49_a_helpers_transaction_does_not_keep_a_rerun_from_locking(bank, hel
 
 
 @plain
-def test_4_49_a_function_that_changes_the_row_in_another_session_does_not_wait_for_itself(bank):
+@pytest.mark.parametrize("is_contested", [False, True])
+@pytest.mark.parametrize("other", ["session", "connection", "text", "upsert", "pool"])
+def test_4_49_a_column_that_the_function_sets_elsewhere_is_not_checked(bank, other, is_contested):
+    """The row's other columns still are, and the rerun does not wait for its own lock."""
+    statements = {
+        "text": sa.text("update accounts set balance = coalesce(balance, 0), points = 50 where state = state"),
+        "upsert": sa.text(
+            "INSERT INTO accounts (id, points, balance, state, tags, counts, box, secret) SELECT id, points, balance, "
+            "state, tags, counts, box, secret FROM accounts WHERE id = 1 ON CONFLICT (id) DO UPDATE SET points = 50"
+        ),
+    }
+
+    def show_progress():
+        if other == "session":
+            with bank.app.session.begin() as second:
+                second.get_one(Account, 1).points += 50
+        else:
+            with bank.engine.begin() as connection:
+                connection.execute(statements.get(other, sa.update(Account).values(points=50)))
+
     @bank.task()
     def export(session):
         account = session.get_one(Account, 1)
-        with bank.app.session.begin() as other:
-            other.execute(sa.update(Account).values(points=Account.points + 1))
-        account.points = 100
+        interfere(bank, **({"state": "held"} if is_contested else {}))
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(show_progress).result() if other == "pool" else show_progress()
+        account.points = 1_000
+        account.state += " exported"
 
-    task = bank.run(export.message())
-    assert (task.state, stored(bank)[0], "update()" in task.last_error) == ("pending", 2, True)
+    assert (bank.run(export.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 1_000, 1 + is_contested)
+    assert stored(bank, Account.state)[0] == ("held exported" if is_contested else "new exported")
+
+
+CHANGES = {
+    "state": ("cancelled", "confirmed"),
+    "is_open": (False, True),
+    "due_on": (date(2030, 1, 1), date(2031, 1, 1)),
+    "seen_at": (datetime(2020, 1, 1), datetime(2021, 1, 1)),
+    "heir_id": (2, 3),
+}
+
+
+@plain
+@pytest.mark.parametrize("max_attempts", [1, 2])
+@pytest.mark.parametrize("name", [*CHANGES, "heir"])
+def test_4_49_the_type_does_not_matter_unless_nothing_can_run_again(bank, name, max_attempts):
+    column = "heir_id" if name == "heir" else name
+    theirs, ours = CHANGES[column]
+
+    @bank.task(max_attempts=max_attempts)
+    def confirm(session):
+        account = session.get_one(Account, 1)
+        is_untouched = getattr(account, column) != theirs
+        interfere(bank, **{column: theirs})
+        if is_untouched:
+            setattr(account, name, session.get_one(Account, ours) if name == "heir" else ours)
+
+    assert (bank.run(confirm.message()).state, len(bank.runs)) == ("done", max_attempts)
+    assert stored(bank, getattr(Account, column))[0] == (ours if max_attempts == 1 else theirs)
+
+
+@plain
+@pytest.mark.parametrize("age_seconds", [0, 30, 120])
+@pytest.mark.parametrize("name", ["seen_at", "paid_at"])
+def test_4_49_the_present_time_replaces_any_other(bank, name, age_seconds):
+    @bank.task()
+    def touch(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, **{name: datetime(2020, 1, 1)})
+        setattr(account, name, datetime.now(UTC if name == "paid_at" else None) - timedelta(seconds=age_seconds))
+
+    assert (bank.run(touch.message()).state, len(bank.runs)) == ("done", 2 if age_seconds > 60 else 1)
+
+
+@plain
+@pytest.mark.parametrize("change", ["pickle", "pickle in place", "refreshed", "salted", "time, then another"])
+def test_4_49_a_value_that_is_hard_to_compare_is_no_conflict_by_itself(bank, change):
+    @bank.task()
+    def pack(session):
+        account = session.get_one(Account, 1)
+        interfere(bank)
+        if change == "refreshed":
+            elsewhere(bank, tags=["other"])
+            session.refresh(account)
+            account.tags.append("own")
+            flag_modified(account, "tags")
+        elif change == "salted":
+            account.secret = "new"
+        elif change == "time, then another":
+            account.seen_at = datetime.now(UTC)
+            session.flush()
+            account.seen_at = datetime(2020, 1, 1)
+        else:
+            if change == "pickle in place":
+                account.box.things.append("hat")
+            account.box = Box(*account.box.things, "coat")
+
+    assert (bank.run(pack.message()).state, len(bank.runs)) == ("done", 1)
+
+
+@pytest.mark.parametrize("where", ["function", "defaults"])
+def test_4_49_without_the_check_the_last_writer_wins(bank, where):
+    bank.app.defaults["check_conflicts"] = where != "defaults"
+
+    @bank.task(**({"check_conflicts": False} if where == "function" else {}))
+    def reward(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, points=5)
+        account.points += 10
+
+    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 10, 1)
+
+
+def test_4_49_check_conflicts_is_a_boolean():
+    assert App(defaults={"check_conflicts": False}).defaults["check_conflicts"] is False
+    with pytest.raises(Misconfigured, match="check_conflicts must be True or False"):
+        App(defaults={"check_conflicts": "no"})
+
+
+def test_4_49_each_rerun_is_in_the_history(bank):
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, state="secret")
+        account.state += "!"
+
+    task = bank.run(reward.using(key="1", tenant="acme").message())
+    changes = [change for change in bank.queue.explain(task.task_id).timeline if change.subject == "task"]
+    assert [change.to_state for change in changes] == ["pending", "running", "running", "done"]
+    assert all(text in changes[2].reason for text in ("Account.state", "update()", "check_conflicts=False"))
+    assert "secret" not in changes[2].reason
+
+
+@plain
+@pytest.mark.parametrize(("count", "calm_count", "is_named"), [(2, 0, False), (3, 0, True), (3, 30, False)])
+def test_4_49_status_names_a_function_that_often_runs_twice(bank, clock, count, calm_count, is_named):
+    @bank.task(name="reward")
+    def reward(session, is_contested: bool):
+        if is_contested:
+            account = session.get_one(Account, 1)
+            interfere(bank, points=Account.points + 1)
+            account.points += 10
+            session.flush()
+            bank.runs.clear()
+
+    bank.queue.send_all(reward.message(number < count) for number in range(count + calm_count))
+    run_claimable(bank.queue, bank.app)
+    concerns = [(each.kind, each.count, "reward()" in each.sentence) for each in bank.queue.overview().attention]
+    assert concerns == [("reruns", count, True)] * is_named
+    clock.advance(3_601)
+    assert bank.queue.overview().attention == ()
+
+
+def is_locked(bank):
+    """Return whether another program would have to wait in order to change the first account."""
+
+    def try_to_change():
+        with bank.engine.connect() as other:
+            is_sqlite = other.dialect.name == "sqlite"
+            other.exec_driver_sql("PRAGMA busy_timeout = 1" if is_sqlite else "SET LOCAL lock_timeout = 1")
+            try:
+                other.execute(sa.update(Account).where(Account.id == 1).values(points=Account.points + 1))
+                other.commit()
+            except sa.exc.OperationalError:
+                return True
+            finally:
+                other.invalidate()
+        return False
+
+    return contextvars.Context().run(try_to_change)
+
+
+@pytest.mark.parametrize("speed", ["quick", "slow"])
+def test_4_49_a_rerun_on_a_busy_row_locks_only_when_that_is_worth_it(bank, backend, monkeypatch, speed):
+    """On SQLite, a slow function never holds the write lock through its work."""
+    set_quick_seconds(monkeypatch, 100 if speed == "quick" else -1)
+
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        bank.runs.append(is_locked(bank))
+        account.points += 100
+
+    state, locks = {
+        ("postgresql", "quick"): ("done", [False, True]),
+        ("postgresql", "slow"): ("done", [False, False, True]),
+        ("sqlite", "quick"): ("done", [False, False, True]),
+        ("sqlite", "slow"): ("pending", [False, False, False]),
+    }[backend, speed]
+    assert (bank.run(reward.message()).state, bank.runs) == (state, locks)
+    assert stored(bank)[0] == locks.count(False) + 100 * (state == "done")
+
+
+@plain
+@only_sqlite
+@pytest.mark.parametrize("write", ["row", "send"])
+def test_4_49_on_sqlite_a_function_that_writes_elsewhere_never_locks_early(bank, write):
+    mail = mail_of(bank.app)
+
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        with bank.app.session.begin() as other:
+            other.add(Point(order_id=7)) if write == "row" else mail.on(other).send("ada")
+        bank.runs.append(None)
+        if len(bank.runs) < 3:
+            elsewhere(bank, points=Account.points + 1)
+        account.points += 10
+
+    (task,) = run(bank, reward.message())
+    assert (task.state, stored(bank)[0], len(bank.points() + mails(bank.queue))) == ("done", 12, 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["threads"], indirect=True)
+def test_4_49_each_run_has_the_whole_timeout(bank, clock):
+    @bank.task(timeout_seconds=40)
+    def reward(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, points=5)
+        attempt = handlers.current.get()
+        renewed_at = attempt.renewed_at
+        clock.advance(25)
+        wait_for(lambda: attempt.renewed_at > renewed_at or attempt.interruption)  # The keeper has seen the time.
+        account.points += 10
+
+    assert (bank.run(reward.message()).state, stored(bank)[0]) == ("done", 15)
+
+
+@plain
+def test_4_49_a_task_that_is_cancelled_during_its_rerun_commits_nothing(bank):
+    @bank.task(claim=True)
+    def reward(session, claim):
+        account = session.get_one(Account, 1)
+        interfere(bank, points=5)
+        if len(bank.runs) == 2:
+            contextvars.Context().run(bank.queue.cancel, claim.task_id)
+        account.points += 10
+
+    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("cancelled", 5, 2)
+
+
+@plain
+@only_postgresql
+@pytest.mark.parametrize("earlier", ["insert", "update of nothing", "undone update", "update", "delete"])
+def test_4_49_waiting_for_a_lock_is_a_conflict_only_while_holding_a_changed_row(bank, earlier):
+    """A request holds the row for a change to another column, until the function waits for it."""
+    statements = {
+        "insert": sa.insert(Point).values(order_id=7),
+        "update of nothing": sa.update(Account).where(Account.id == 0).values(points=1),
+        "delete": sa.delete(Account).where(Account.id == 2),
+    }
+
+    @bank.task()
+    def deliver(session):
+        account = session.get_one(Account, 1)
+        interfere(bank)
+        with session.begin_nested() as savepoint:
+            session.execute(statements.get(earlier, sa.update(Account).where(Account.id == 2).values(points=1)))
+            if earlier == "undone update":
+                savepoint.rollback()
+        account.points = 40
+
+    def commit_when_awaited():
+        wait_for(lambda: request.scalar(WAITING))
+        request.commit()
+
+    engine = sa.create_engine(bank.engine.url, poolclass=sa.NullPool)
+    with engine.connect() as request, ThreadPoolExecutor(1) as pool:
+        request.execute(sa.update(Account).where(Account.id == 1).values(state="edited"))
+        pool.submit(commit_when_awaited)
+        task = bank.run(deliver.message())
+    reasons = [each.reason for each in bank.queue.explain(task.task_id).timeline if each.reason]
+    assert (task.state, stored(bank)[0]) == ("done", 40)
+    assert ["had locked the row" in reason for reason in reasons] == [True] * (earlier in ("update", "delete"))
+
+
+@pytest.mark.slow
+@plain
+@only_sqlite
+def test_4_49_the_cost_of_a_savepoint_does_not_grow_with_earlier_work(bank):
+    """This counts the lines that our own code runs."""
+    mail = mail_of(bank.app)
+
+    @bank.task()
+    def load(session, count: int):
+        session.execute(sa.insert(Account), [{"id": count + number} for number in range(count)])
+        for account in session.scalars(sa.select(Account)):
+            account.points += 1
+            mail.send("ada")
+        session.flush()
+        lines = itertools.count()
+
+        def trace(frame, _event, _argument):
+            next(lines)
+            return trace if frame.f_globals["__name__"].startswith("recovery.") else None
+
+        session.expunge_all()
+        session.begin_nested().rollback()
+        sys.settrace(trace)
+        session.begin_nested().rollback()
+        sys.settrace(None)
+        return next(lines)
+
+    tasks = [run(bank, load.message(count))[0] for count in (10, 200)]
+    assert tasks[0].result == tasks[1].result > 0
 
 
 @plain
@@ -299,6 +633,19 @@ def test_4_49_a_rerun_enters_the_hooks_again(bank):
         account.points += 10
 
     assert (bank.run(reward.message()).state, seen) == ("done", ["entered", "rolled back", "entered"])
+
+
+@plain
+def test_4_49_a_hook_that_raises_in_a_rerun_fails_the_attempt(bank):
+    bank.app.around(lambda: nullcontext() if not bank.runs else 1 / 0)
+
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        interfere(bank, points=5)
+        account.points += 10
+
+    assert (bank.run(reward.message()).state, bank.failures) == ("pending", [("ZeroDivisionError", False)])
 
 
 @plain
@@ -332,6 +679,22 @@ def test_4_49_a_batch_runs_again_as_a_whole(bank):
     assert (stored(bank), len(bank.runs)) == ([15, 10, 10, 0, 0], 2)
 
 
+@pytest.mark.parametrize("query", [None, "get", "select"])
+def test_4_49_an_object_is_still_checked_after_a_close_unless_a_query_reads_it_afresh(bank, query):
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        session.close()
+        interfere(bank, points=5)
+        if query == "get":
+            assert session.get_one(Account, 1) is account
+        elif query == "select":
+            session.scalars(sa.select(Account)).all()
+        account.points += 10
+
+    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 15, 1 if query else 2)
+
+
 def test_4_49_with_for_update_locks(bank, backend):
     @bank.task()
     def reward(session):
@@ -341,6 +704,27 @@ def test_4_49_with_for_update_locks(bank, backend):
             other.execute(sa.update(Account).values(points=5))
 
     assert bank.run(reward.message()).state == "done"
+
+
+@pytest.mark.slow
+@only_sqlite
+@pytest.mark.parametrize("way", ["threads"], indirect=True)
+def test_4_49_on_sqlite_the_reruns_for_one_row_take_turns(bank, monkeypatch):
+    """They take no lock, so together they would only have the same conflict again."""
+    set_quick_seconds(monkeypatch, -1)
+    bank.app.queue("default", slots=6)
+    have_read = threading.Barrier(6)
+
+    @bank.task()
+    def reward(session, number: int):
+        account = session.get_one(Account, 1)
+        bank.runs.append(number)
+        if bank.runs.count(number) == 1:
+            have_read.wait()
+        account.points += 10
+
+    tasks = run(bank, *map(reward.message, range(6)))
+    assert ([task.state for task in tasks], stored(bank)[0], len(bank.runs)) == (["done"] * 6, 60, 11)
 
 
 @pytest.mark.slow

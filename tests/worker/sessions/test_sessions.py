@@ -1,5 +1,6 @@
 """A task function as one transaction, and handlers that leave one open (clauses 4.25 and 4.26)."""
 
+import asyncio
 import threading
 from contextlib import contextmanager, suppress
 
@@ -7,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy.ext.asyncio import async_scoped_session
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from recovery import App, Finish, Later, Message, Misconfigured, Queue, Retry, progress, report_cost
@@ -413,38 +415,91 @@ def test_4_26_a_close_that_discards_changes_fails_the_task(shop, change):
     assert "Remove close()" in task.reason
 
 
-@pytest.mark.parametrize("remedy", [None, "add", "merge", "bulk_save_objects"])
-def test_4_26_a_change_to_an_object_that_a_close_has_detached(shop, remedy):
+@pytest.mark.parametrize("method", [None, "add", "merge", "bulk_save_objects"])
+def test_4_26_a_close_without_changes_frees_the_connection_and_keeps_the_objects(shop, method):
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
 
     @shop.task()
     def reward(session):
         point = session.get_one(Point, 1)
+        connection = session.connection()
         session.close()
+        assert (connection.closed, vars(point)["order_id"]) == (True, 7)
         point.order_id = 8
-        if remedy:
-            getattr(session, remedy)([point] if remedy.startswith("bulk") else point)
+        if method:
+            getattr(session, method)([point] if method.startswith("bulk") else point)
 
-    task = shop.run(reward.message())
-    assert (task.state, shop.points()) == (("done", [8]) if remedy else ("failed", [7]))
-    assert remedy or "(Point) after its session was closed" in task.reason
+    assert (shop.run(reward.message()).state, shop.points()) == ("done", [8])
+
+
+def test_4_26_a_query_after_a_close_reads_afresh(shop):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point), [{"id": 1, "order_id": 7}, {"id": 2, "order_id": 7}])
+
+    @shop.task()
+    def poll(session):
+        points = session.scalars(sa.select(Point).order_by(Point.id)).all()
+        session.close()
+        with shop.engine.begin() as connection:
+            connection.execute(sa.update(Point).values(order_id=8))
+            connection.execute(sa.delete(Point).where(Point.id == 2))
+        return [points[0].order_id, session.get_one(Point, 1).order_id, session.get(Point, 2) is None]
+
+    assert shop.run(poll.message()).result == [7, 8, True]
+
+
+@pytest.mark.parametrize("has_changes", [False, True])
+def test_4_26_after_remove_the_scope_has_the_same_session(shop, way, has_changes):
+    is_async = way.name == "coroutines"
+    scoped = (
+        async_scoped_session(shop.app.session, asyncio.current_task) if is_async else scoped_session(shop.app.session)
+    )
+    shop.app.session = scoped
+    sessions = []
+
+    @shop.task()
+    def reward(session):
+        sessions.append(session)
+        if has_changes:
+            session.add(Point(order_id=6))
+        sa.util.await_only(scoped.remove()) if is_async else scoped.remove()
+        scoped.add(Point(order_id=7))
+        session.add(Point(order_id=8))
+
+    states = [shop.run(reward.message()).state for _ in range(2)]
+    assert (states, shop.points()) == ((["failed"] * 2, []) if has_changes else (["done"] * 2, [7, 8] * 2))
+    assert sessions[0] is not sessions[1]
 
 
 @plain
-def test_4_26_a_detached_object_is_still_watched_after_a_harmless_change_and_a_merge(shop):
+@pytest.mark.parametrize("remedy", [None, "add", "merge", "helper", "no change"])
+def test_4_26_a_change_to_an_object_of_an_inner_scope_that_has_ended(shop, remedy):
+    db, site = SQLAlchemy(), Flask(__name__)
+    site.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
+    site.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"poolclass": sa.NullPool}
+    db.init_app(site)
+    shop.app.session = db.session
+    shop.app.around(site.app_context)
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
 
     @shop.task()
     def reward(session):
-        point = session.get_one(Point, 1)
-        point.order_id = 7
-        session.close()
-        session.merge(point)
-        point.order_id = 8
+        with site.app_context():
+            point = db.session.get_one(Point, 1)
+        point.order_id = 7 if remedy == "no change" else 8
+        if remedy == "helper":
+            with Session(shop.engine) as helper, helper.begin():
+                helper.merge(point)
+        elif remedy in ("add", "merge"):
+            getattr(session, remedy)(point)
+        keep.append(point)
 
-    assert "after its session was closed" in shop.run(reward.message()).reason
+    keep = []
+    task = shop.run(reward.message())
+    assert (task.state, shop.points()) == ("done" if remedy else "failed", [7 if remedy in (None, "no change") else 8])
+    assert remedy or "(Point) after its session was closed" in task.reason
 
 
 def test_4_26_an_exception_keeps_its_meaning_if_the_session_is_closed_on_its_way(shop):
