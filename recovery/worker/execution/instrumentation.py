@@ -55,7 +55,7 @@ def install_for_session_functions() -> None:
     @wraps(connect)
     def connect_observed(engine: sa.Engine) -> sa.Connection:
         connection = connect(engine)
-        if task_session.get() or submitter.get():
+        if isinstance(attempt := running_task.get(), Attempt) and attempt.callee.new_session is not None:
             observe(connection, uncommitted.UNTIL_FIRST_WRITE)
         return connection
 

@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.app.session_sends import TaskSession, submitter, task_session
 from recovery.model.inputs.new_messages import NO_TASK, RunningTask, running_task
+from recovery.worker.sessions.left_open import leave_failed_job
 
 _jobs: Final[WeakKeyDictionary[object, set[Future[Any]]]] = WeakKeyDictionary()
 """The jobs of each attempt that have not ended."""
@@ -66,6 +67,9 @@ def _run_for(
     session_token = submitter.set(session)
     try:
         return job(*args, **kwargs)
+    except BaseException:
+        leave_failed_job()
+        raise
     finally:
         submitter.reset(session_token)
         running_task.reset(task_token)

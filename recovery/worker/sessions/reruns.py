@@ -88,7 +88,7 @@ class Run:
         self._waited_seconds = waited_seconds + time.monotonic() - began_at
 
     def notice_other_write(self, statement: str) -> None:
-        """Record a statement by which the function has written on another connection. It is empty if nothing changed."""
+        """Record the function's write on another connection. The statement is empty if it has changed nothing."""
         self._other_writes.add(without_literals(statement))  # A long job would otherwise keep each one.
 
     def has_set_elsewhere(self, column: sa.Column[Any]) -> bool:

@@ -191,6 +191,8 @@ class Watch(Observer):
     """The attempt whose handler has begun the transaction, if nobody else can be expected to end it."""
     users: tuple[ref[OpenWork], ...] = ()
     """The running attempts that have used the transaction."""
+    thread_id: int | None = None
+    """The thread in which a session has begun it."""
     is_hooks = False
     """Whether an `around` hook has begun it."""
     is_inner = False
@@ -329,6 +331,7 @@ class ConnectionWatch(Watch):
 
     def _notice_use(self) -> None:
         if (attempt := running_work()) is not None and not _is_pool_job() and ref(attempt) not in self.users:
+            self.is_hooks = not attempt.places
             self.add_user(attempt)
 
     def _end_transaction(self, fate: Fate) -> None:
@@ -358,6 +361,7 @@ class SessionWatch(Watch):
     def notice_begin(self, attempt: OpenWork, session: Session) -> None:
         """Record that an attempt's handler, one of its hooks, or one of its thread pools has begun the transaction."""
         self.add_user(attempt)
+        self.thread_id = threading.get_ident()
         if _is_pool_job():
             return
         places = attempt.places

@@ -256,6 +256,33 @@ def test_4_25_a_pools_thread_does_not_pass_a_transaction_to_the_next_task(shop):
     assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [2])
 
 
+@coroutines
+def test_4_25_a_job_that_has_raised_passes_nothing_on_while_its_attempt_still_runs(shop):
+    db = scoped_session(sessionmaker(shop.engine))
+    shop.app.queue("default", slots=2)
+    has_failed, has_committed = asyncio.Event(), asyncio.Event()
+
+    def work(order_id):
+        db.add(Point(order_id=order_id))
+        if order_id == 1:
+            raise KeyError
+        db.commit()
+
+    @shop.app.task(max_attempts=1)
+    async def book(order_id):
+        if order_id == 2:
+            await has_failed.wait()
+        try:
+            await asyncio.get_running_loop().run_in_executor(pool, work, order_id)
+        finally:
+            (has_failed if order_id == 1 else has_committed).set()
+            await has_committed.wait()
+
+    with ThreadPoolExecutor(1) as pool:
+        tasks = run(shop, book.message(1), book.message(2))
+    assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [2])
+
+
 @plain
 def test_4_25_an_open_transaction_that_no_task_uses_is_left_alone(shop):
     """It might be a web request's."""

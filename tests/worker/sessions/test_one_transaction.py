@@ -5,7 +5,7 @@ import gc
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from recovery import App, Misconfigured, Permanent, handlers
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
+from tests.plugins.databases import only_postgresql
 from tests.worker.sessions.mail import coroutines, mail_of, mails, run
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
@@ -255,6 +256,23 @@ def test_4_33_a_send_beside_a_session_without_such_changes_joins_the_task(shop, 
     (task,) = run(shop, sign_up.message())
     elsewhere.dispose()
     assert (task.state, mails(shop.queue)) == ("done", ["ada"])
+
+
+@plain
+@only_postgresql
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_4_33_a_hooks_open_transaction_does_not_refuse_a_send(shop, kind):
+    mail = mail_of(shop.app)
+
+    @shop.app.around
+    @contextmanager
+    def audit():
+        with (shop.app.session if kind == "session" else shop.engine).begin() as own:
+            own.execute(sa.insert(Point).values(order_id=7))
+            yield
+
+    (task,) = run(shop, shop.task(name="sign_up")(lambda session: bool(mail.send("ada"))).message())
+    assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
 
 
 def test_4_26_a_committed_session_is_freed_without_the_garbage_collector(shop):
