@@ -1,6 +1,7 @@
 """The order in which requests and functions with a session lock keys and rows (clauses 4.33 and 12.2)."""
 
 import asyncio
+import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -82,11 +83,13 @@ def test_12_2_a_function_commits_although_a_request_has_its_key(shop, request_se
 
 @plain
 def test_12_2_a_key_that_stays_locked_is_passed_on_when_it_is_free(shop, request_session):
-    @shop.task()
-    def recalculate(session):
+    def request():
         shop.queue.on(request_session).send("default", {"recovery:function": "unknown"}, key="7")
 
-    request_session.begin()  # It is the request's transaction, and not the function's.
+    @shop.task()
+    def recalculate(session):
+        contextvars.Context().run(request)  # It is the request's transaction, and not the function's.
+
     shop.queue.send(recalculate.using(key="7").message())
     assert [outcome.state for outcome in run_claimable(shop.queue, shop.app)] == ["done"]
     request_session.commit()

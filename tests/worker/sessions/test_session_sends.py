@@ -489,7 +489,7 @@ def test_4_33_sends_after_the_commit_leave_the_event_loop_to_other_slots(shop):
 
 
 @plain
-def test_4_26_another_update_of_the_row_does_not_hide_a_lost_change(shop):
+def test_4_26_a_change_after_a_close_is_stored_beside_another_update_of_the_row(shop):
     @shop.task()
     def confirm(session):
         point = session.get_one(Point, 1)
@@ -500,7 +500,7 @@ def test_4_26_another_update_of_the_row_does_not_hide_a_lost_change(shop):
 
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
-    assert run(shop, confirm.message())[0].state == "failed"
+    assert (run(shop, confirm.message())[0].state, shop.points()) == ("done", [8])
 
 
 @plain
