@@ -143,14 +143,22 @@ class OpenWork:
 
     def owe(self, work: Work, reason: str) -> None:
         """Record that the handler has to commit this work, or discard it."""
-        for earlier in list(self.owed):  # Keep the record short, however often the handler commits.
-            earlier_reason = None if earlier.fate is Fate.OPEN else self.owed.pop(earlier, None)
-            if earlier_reason is not None and earlier.heir().fate in (Fate.OPEN, Fate.LOST):
-                self.owed[earlier.heir()] = earlier_reason
+        lost_reasons = set()
+        for earlier in list(self.owed):  # Keep the record short, however many transactions the handler has.
+            if earlier.fate is Fate.OPEN or (earlier_reason := self.owed.pop(earlier, None)) is None:
+                continue
+            heir = earlier.heir()
+            if heir.fate is Fate.OPEN or (heir.fate is Fate.LOST and earlier_reason not in lost_reasons):
+                self.owed[heir] = earlier_reason
+            if heir.fate is Fate.LOST:
+                lost_reasons.add(earlier_reason)
         self.owed[work] = reason
 
     def watches(self) -> list[Any]:
         """Return the watches of the open transactions."""
+        for bind in list(self.binds):
+            if bind() is None:  # The handler has left it to the garbage collector.
+                self.forget(bind)
         watches = (existing_watch(bind()) for bind in list(self.binds))
         return [watch for watch in watches if watch is not None and ref(self) in watch.users]
 
