@@ -43,7 +43,8 @@ new_engine = recovery.open_engine if sys.argv[2] == "prepared" else sqlalchemy.c
 
 @app.task(session=sqlalchemy.orm.sessionmaker(new_engine(app.get_queue().engine.url)))
 def has_written(session):
-    session.execute(sqlalchemy.text("INSERT INTO receipts VALUES ('r', 'h', 'p', 0)"))
+    columns = "reply_id, content_hash, payload, received_at"
+    session.execute(sqlalchemy.text(f"INSERT INTO receipts ({columns}) VALUES ('r', 'h', 'p', 0)"))
     running.release()
     time.sleep(600)
 
