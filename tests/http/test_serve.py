@@ -77,6 +77,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("put", "/v1/limits/{queue}"): ({"running": 1}, 403),
         ("patch", "/v1/limits/{queue}"): ({"running": 1}, 403),
         ("get", "/v1/queues/{queue}/left-by-drain"): (None, 403),
+        ("get", "/v1/queues/{queue}/function-schedules"): (None, 403),
         ("get", "/v1/tasks"): (None, nothing),
         ("get", "/v1/task-count"): (None, (200, {"count": 0})),
         ("get", "/v1/overview"): (None, 403),

@@ -18,7 +18,7 @@ from recovery.model.exchange import Declined
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, by_number, is_among
-from recovery.repositories.sql.entries import of_last_attempt
+from recovery.repositories.sql.entries import TASK
 from recovery.repositories.sql.queries import any_open, as_task, details_column, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.storage.clock import NOW_ONCE
@@ -87,8 +87,9 @@ class LookupSql(Sql):
         is_in_queues = tasks.c.queue.in_(checked_names(queues, "queues"))
         is_pending = in_state(tasks, states.PENDING)
         is_extended = tasks.c.has_default_attempts.is_(None) & (tasks.c.attempts >= int(DEFAULT_MAX_ATTEMPTS))
-        needs_other_code = of_last_attempt(self.tables, "kind").is_not_distinct_from(Declined.UNKNOWN.value)
-        needs_other_code &= of_last_attempt(self.tables, "owner").is_not_distinct_from(owner)
+        journal = self.tables.journal
+        is_entry = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.owner == owner)
+        needs_other_code = sa.exists().where(*is_entry, journal.c.kind == Declined.UNKNOWN.value)
         is_put_off = (is_extended | needs_other_code) & (tasks.c.available_at > NOW_ONCE)
         awaited = (sa.exists().where(is_in_queues, each) for each in (is_pending & ~is_put_off, is_running(tasks)))
         if self.execute(sa.select(sa.or_(*awaited))).scalar():

@@ -6,6 +6,7 @@ query that finds one reads it afresh. This relies on private parts of the ORM, w
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import ref
@@ -13,14 +14,19 @@ from weakref import ref
 import sqlalchemy as sa
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import Session, SessionTransaction
+    from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+
+BeforeReload = Callable[["InstanceState[Any]"], None]
 
 
-def end_reading(session: Session, *, invalidate: bool = False) -> None:
-    """End a transaction without touching any object, and return its connections to their pools."""
+def end_reading(session: Session, *, invalidate: bool = False, before_reload: BeforeReload | None = None) -> None:
+    """End a transaction without touching any object, and return its connections to their pools.
+
+    `before_reload` gets each object whose values a later query is about to replace.
+    """
     while (transaction := _innermost(session)) is not None:
         transaction.close(invalidate)
-    mark_stale(session)
+    mark_stale(session, before_reload)
 
 
 def roll_back_changes(session: Session) -> None:
@@ -46,10 +52,10 @@ def discard_unflushed(session: Session) -> None:
         session.expire(row)
 
 
-def mark_stale(session: Session) -> None:
+def mark_stale(session: Session, before_reload: BeforeReload | None = None) -> None:
     """Let the next query that finds one of a session's present objects read it afresh."""
     if keys := set(session.identity_map.keys()):
-        _StaleRows(session, keys)
+        _StaleRows(session, keys, before_reload)
 
 
 def _innermost(session: Session) -> SessionTransaction | None:
@@ -59,7 +65,8 @@ def _innermost(session: Session) -> SessionTransaction | None:
 class _StaleRows:
     """Expires each stale object at the moment when the ORM looks it up in order to load it."""
 
-    def __init__(self, session: Any, keys: set[Any]) -> None:
+    def __init__(self, session: Any, keys: set[Any], before_reload: BeforeReload | None) -> None:
+        self._before_reload = before_reload
         self._session = ref(session)  # With a cycle, only the garbage collector could free the session.
         self._keys = keys
         self._may_load = True
@@ -76,6 +83,8 @@ class _StaleRows:
             if state is None or not state.modified:
                 self._keys.discard(key)
                 if state is not None:
+                    if self._before_reload is not None:
+                        self._before_reload(state)
                     state._expire(state.dict, identity_map._modified)
         return row
 

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from recovery import handlers
 from recovery.app.session_sends import TaskSession
 from recovery.storage.backends import backend_of
-from recovery.storage.callers.write_patterns import assigned_columns, without_literals
+from recovery.storage.callers.write_patterns import RowIds, assigned_columns, row_id, without_literals
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Mapper
@@ -67,8 +67,8 @@ class Run:
         self.must_lock: bool = earlier is not None and earlier._next_run_locks()
         """Whether those rows have yet to be locked, before the function reads them."""
         self._locked_count = self._row_count() if self.must_lock else 0
-        self._other_writes: set[str] = set()
-        """The statements by which the function has changed the same database on other connections."""
+        self._other_writes: dict[str, RowIds | None] = {}
+        """The statements by which it has changed or locked the same database on other connections, and their rows."""
         self._began_at = time.monotonic()
 
     def has_one_writer(self) -> bool:
@@ -87,14 +87,23 @@ class Run:
         yield
         self._waited_seconds = waited_seconds + time.monotonic() - began_at
 
-    def notice_other_write(self, statement: str) -> None:
-        """Record the function's write on another connection. The statement is empty if it has changed nothing."""
-        self._other_writes.add(without_literals(statement))  # A long job would otherwise keep each one.
+    def notice_other_write(self, statement: str, rows: RowIds | None) -> None:
+        """Record the function's write on another connection. The statement is empty if it has changed nothing.
 
-    def has_set_elsewhere(self, column: sa.Column[Any]) -> bool:
-        """Return whether the function itself has set this column on another connection."""
+        `rows` is None if any row may be affected.
+        """
+        statement = without_literals(statement)  # A long job would otherwise keep each one.
+        known = self._other_writes.setdefault(statement, set())
+        if rows is None:
+            self._other_writes[statement] = None
+        elif known is not None:
+            known |= rows
+
+    def has_set_elsewhere(self, column: sa.Column[Any], key: Key) -> bool:
+        """Return whether the function itself may have set this column of this row on another connection."""
         name = (column.table.name.lower(), column.name.lower())
-        return any(name in assigned_columns(statement) for statement in self._other_writes.copy())
+        writes = self._other_writes.copy().items()
+        return any((rows is None or row_id(key) in rows) and name in assigned_columns(text) for text, rows in writes)
 
     def notice_conflict(self, conflict: Conflict) -> None:
         """Record why this run cannot commit."""

@@ -26,8 +26,14 @@ from recovery.storage.backends.base import BEGIN_OPTION, is_autocommit
 from recovery.storage.callers.async_sessions import proxy_of
 from recovery.storage.callers.observed_connections import Observer, observe, observer_of, report_async_close
 from recovery.storage.callers.savepoints import running_functions
-from recovery.storage.callers.sqlalchemy_internals import listen_to_session
-from recovery.storage.callers.write_patterns import CHANGES_ROWS, has_changed_rows
+from recovery.storage.callers.sqlalchemy_internals import is_flushing, listen_to_session
+from recovery.storage.callers.write_patterns import (
+    CHANGES_ROWS,
+    LOCKS_READ_ROWS,
+    RowIds,
+    has_changed_rows,
+    updated_rows,
+)
 from recovery.storage.urls import is_same_place
 
 if TYPE_CHECKING:
@@ -81,7 +87,7 @@ class Work:
 class Guard(Protocol):
     """What the guard of a function with `session=True` needs to know about its other transactions."""
 
-    def notice_other_write(self, connection: sa.Connection, statement: str) -> None: ...
+    def notice_other_write(self, connection: sa.Connection, statement: str, rows: RowIds | None = None) -> None: ...
 
     def notice_detached(self, rows: Iterable[object]) -> None: ...
 
@@ -182,8 +188,10 @@ class OpenWork:
                 raise handlers.Failed(reason, retryable=False)
 
     def has_changes_on(self, engine: sa.Engine, apart_from: Session) -> bool:
-        """Return whether the handler has uncommitted changes for this engine's database."""
-        for watch in self.watches():
+        """Return whether the calling thread or asyncio task has uncommitted changes for this engine's database."""
+        # What a sibling is just committing has nothing to do with the caller, and would be found only by chance.
+        place = current_place()
+        for watch in (watch for watch in self.watches() if place in watch.places):
             # Another thread may be changing the session, and a session may have no engine.
             with suppress(RuntimeError, sa.exc.UnboundExecutionError):
                 if not (watch.is_hooks or watch.bind() is apart_from) and watch.has_changes_on(engine):
@@ -199,6 +207,8 @@ class Watch(Observer):
     """The attempt whose handler has begun the transaction, if nobody else can be expected to end it."""
     users: tuple[ref[OpenWork], ...] = ()
     """The running attempts that have used the transaction."""
+    places: frozenset[int] = frozenset()
+    """The threads and asyncio tasks that have used it, as `current_place` identifies them."""
     thread_id: int | None = None
     """The thread in which a session has begun it."""
     is_hooks = False
@@ -244,19 +254,24 @@ class Watch(Observer):
         self.users = tuple(user for user in self.users if user() not in (None, attempt))
         attempt.forget(self.bind)
 
+    def _notice_place(self) -> None:
+        if (place := current_place()) not in self.places:
+            self.places |= {place}
+
     def expect_commit(self, attempt: OpenWork, reason: str) -> None:
         """Let an attempt fail with this reason unless the present work commits, or its handler discards it."""
         self._sender = ref(attempt)
         attempt.owe(self.work, reason)
 
     def before_statement(self, connection: sa.Connection, context: Any) -> bool:
+        _notice_locking_query(connection, context.statement)
         return CHANGES_ROWS.match(context.statement) is not None
 
     def after_statement(self, connection: sa.Connection, context: Any) -> None:
         has_rows = has_changed_rows(connection, context)
         if (attempt := running_work()) is not None and attempt.guard is not None:
             # Even a write that changes nothing needs SQLite's write lock.
-            attempt.guard.notice_other_write(connection, context.statement if has_rows else "")
+            attempt.guard.notice_other_write(connection, context.statement if has_rows else "", updated_rows(context))
         if has_rows:
             self.notice_write(connection)
 
@@ -291,6 +306,7 @@ class Watch(Observer):
                 attempt.forget(self.bind)
         self.work = Work(self.bind, None)
         self.users = ()
+        self.places = frozenset()
         self.beginner = self._sender = self._outer_error = self._close_fate = None
         self.is_hooks = self.is_inner = False
 
@@ -338,6 +354,7 @@ class ConnectionWatch(Watch):
         self._close_fate = self._fate_of_close()
 
     def _notice_use(self) -> None:
+        self._notice_place()
         if (attempt := running_work()) is not None and not _is_pool_job() and ref(attempt) not in self.users:
             self.is_hooks = not attempt.places
             self.add_user(attempt)
@@ -358,6 +375,8 @@ class SessionWatch(Watch):
     _write_checks: tuple[Callable[[], bool], ...] = ()
     """Ask each of its databases whether it has really written."""
     _follows_close = False
+    has_written_sql = False
+    """Whether the transaction has changed rows other than by a flush."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -369,6 +388,7 @@ class SessionWatch(Watch):
     def notice_begin(self, attempt: OpenWork, session: Session) -> None:
         """Record that an attempt's handler, one of its hooks, or one of its thread pools has begun the transaction."""
         self.add_user(attempt)
+        self._notice_place()
         self.thread_id = threading.get_ident()
         if _is_pool_job():
             return
@@ -399,6 +419,7 @@ class SessionWatch(Watch):
             self.beginner = None
             self.users = ()
             return
+        self._notice_place()
         if _is_pool_job():  # A job of a thread pool may outlive the handler.
             self.beginner = None
         elif asyncio._get_running_loop():
@@ -408,7 +429,10 @@ class SessionWatch(Watch):
 
     def before_statement(self, connection: sa.Connection, context: Any) -> bool:
         self.notice_use()
-        return super().before_statement(connection, context)
+        is_write = super().before_statement(connection, context)
+        if is_write and not is_flushing(self.bind()):
+            self.has_written_sql = True
+        return is_write
 
     def notice_call(self, attempt: OpenWork) -> None:
         """Record that the handler has stored something here through the queue."""
@@ -466,6 +490,7 @@ class SessionWatch(Watch):
         if is_outermost:
             self._child = None
             self._write_checks = ()
+            self.has_written_sql = False
         self._leave_innermost()
 
     def _follow_close(self) -> None:
@@ -497,15 +522,21 @@ class _UntilFirstWrite(Observer):
     """Gives a connection a watch once it needs one."""
 
     def before_statement(self, connection: sa.Connection, context: Any) -> bool:
-        if connection in running_functions or not CHANGES_ROWS.match(context.statement):
-            return False
-        if BEGIN_OPTION in connection.get_execution_options():  # The queue commits its own transactions.
+        if connection in running_functions or BEGIN_OPTION in connection.get_execution_options():
+            return False  # The queue commits its own transactions.
+        _notice_locking_query(connection, context.statement)
+        if not CHANGES_ROWS.match(context.statement):
             return False
         watch_of(connection)
         return True
 
 
 UNTIL_FIRST_WRITE: Final = _UntilFirstWrite()
+
+
+def _notice_locking_query(connection: sa.Connection, statement: str) -> None:
+    if (attempt := running_work()) is not None and attempt.guard is not None and LOCKS_READ_ROWS.search(statement):
+        attempt.guard.notice_other_write(connection, statement, set())
 
 
 def existing_watch(bind: object) -> Any:

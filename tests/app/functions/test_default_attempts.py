@@ -241,6 +241,13 @@ def test_4_19_a_drain_with_the_code_waits_for_a_task_that_another_has_left(queue
     assert queue.task(task_id).state == "done"
 
 
+def test_4_19_two_drains_that_lack_the_code_do_not_keep_each_other_waiting(queue, app, mail):
+    task_id = queue.send("default", {"recovery:function": "export"}).task_id
+    for owner in ("first", "second"):
+        Worker(queue, app, owner=owner).run(drain=True)
+    assert [queue.runtime.left_by_drain(["default"], owner) for owner in ("first", "second")] == [[task_id]] * 2
+
+
 def test_4_19_a_worker_extends_nothing_through_the_last_releases_service(queue, remote, clock):
     """That service could not spare the tasks of schedules."""
     worker = remote("worker", works_on=["default"])

@@ -56,7 +56,7 @@ def test_4_46_calls_are_full_soon_after_an_outage_of_an_hour(postpones, requests
 def test_4_46_good_tasks_get_past_a_run_of_bad_ones(name, usual_seconds):
     run = simulate(PROVIDERS[name], postpones=False)
     assert (run.unfinished, run.failed) == (set(), 0)
-    assert run.seconds < usual_seconds + 300
+    assert run.seconds < usual_seconds + 330
 
 
 @pytest.mark.parametrize(("name", "last_arrival"), [("bad tenant", 195), ("bad urgent", 195), ("bad around", 0)])

@@ -233,6 +233,30 @@ def test_4_33_a_send_beside_another_sessions_changes_says_which_transaction_it_m
         assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
 
 
+def test_4_33_a_send_is_not_refused_while_a_sibling_thread_writes(shop):
+    mail = mail_of(shop.app)
+    has_added, may_commit = threading.Event(), threading.Event()
+
+    def log():
+        with Session(shop.engine) as own, own.begin():
+            own.add(Point(order_id=7))
+            has_added.set()
+            may_commit.wait(30)
+
+    @shop.task()
+    def sign_up(session):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(log)
+            has_added.wait(30)
+            try:
+                mail.send("ada")
+            finally:
+                may_commit.set()
+
+    (task,) = run(shop, sign_up.message())
+    assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
+
+
 @plain
 @pytest.mark.parametrize("other", ["only reads", "another database", "rolled back", "savepoint", "on the task's"])
 def test_4_33_a_send_beside_a_session_without_such_changes_joins_the_task(shop, other):

@@ -679,20 +679,86 @@ def test_4_49_a_batch_runs_again_as_a_whole(bank):
     assert (stored(bank), len(bank.runs)) == ([15, 10, 10, 0, 0], 2)
 
 
-@pytest.mark.parametrize("query", [None, "get", "select"])
-def test_4_49_an_object_is_still_checked_after_a_close_unless_a_query_reads_it_afresh(bank, query):
+@pytest.mark.parametrize(
+    ("query", "runs"), [(None, 2), ("get", 2), ("select", 2), ("refresh", 1), ("get and refresh", 1), ("locked", 1)]
+)
+def test_4_49_an_object_is_still_checked_after_a_close_unless_the_function_asks_for_the_latest(bank, query, runs):
+    """A helper's query reloads the object, although the function has already used its earlier value."""
+
     @bank.task()
     def reward(session):
         account = session.get_one(Account, 1)
+        points = account.points
         session.close()
         interfere(bank, points=5)
-        if query == "get":
-            assert session.get_one(Account, 1) is account
+        if query in ("get", "get and refresh", "locked"):
+            assert session.get_one(Account, 1, with_for_update=query == "locked" or None) is account
         elif query == "select":
             session.scalars(sa.select(Account)).all()
+        if query in ("refresh", "get and refresh"):
+            session.refresh(account)
+        account.points = (points if runs == 2 else account.points) + 10
+
+    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 15, runs)
+
+
+@plain
+def test_4_49_a_value_that_was_loaded_between_two_of_its_own_updates_is_no_conflict(bank):
+    @bank.task()
+    def export(session):
+        interfere(bank)
+        session.execute(sa.text("UPDATE accounts SET state = 'claimed'"))
+        account = session.get_one(Account, 1)
+        session.execute(sa.text("UPDATE accounts SET state = 'busy'"))
+        account.state = "done"
+
+    assert (bank.run(export.message()).state, len(bank.runs)) == ("done", 1)
+
+
+@plain
+def test_4_49_after_a_close_a_change_to_another_column_is_no_conflict(bank):
+    @bank.task()
+    def summarize(session):
+        account = session.get_one(Account, 1)
+        session.close()
+        interfere(bank, points=5)
+        session.get_one(Account, account.id).state = "summarized"
+
+    assert (bank.run(summarize.message()).state, len(bank.runs)) == ("done", 1)
+
+
+@plain
+@pytest.mark.parametrize("other", ["flush", "update", "core"])
+@pytest.mark.parametrize(("other_id", "runs", "points"), [(2, 2, 15), (1, 1, 10)])
+def test_4_49_a_column_that_it_sets_elsewhere_in_another_row_is_still_checked(bank, other, other_id, runs, points):
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        with bank.app.session.begin() as second:
+            if other == "flush":
+                second.get_one(Account, other_id).points += 1
+            else:
+                table = Account if other == "update" else Account.__table__
+                second.execute(sa.update(table).filter_by(id=other_id, state="new").values(points=Account.points + 1))
+        interfere(bank, **({"points": 5} if other_id == 2 else {}))
         account.points += 10
 
-    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 15, 1 if query else 2)
+    assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", points, runs)
+
+
+@plain
+@only_postgresql
+@pytest.mark.parametrize("other", ["session", "connection"])
+def test_4_49_a_rerun_does_not_lock_what_a_helper_locks_elsewhere(bank, other):
+    @bank.task()
+    def sync(session):
+        account = session.get_one(Account, 1)
+        with bank.app.session.begin() if other == "session" else bank.engine.begin() as helper:
+            helper.execute(sa.select(Account.secret).filter_by(id=1).with_for_update(nowait=True))
+        interfere(bank, state="held")
+        account.state += " synced"
+
+    assert (bank.run(sync.message()).state, len(bank.runs)) == ("done", 2)
 
 
 def test_4_49_with_for_update_locks(bank, backend):
