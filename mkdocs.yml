@@ -29,6 +29,7 @@ nav:
       - docs/tasks/send.md
       - docs/tasks/handlers.md
       - docs/tasks/workers.md
+      - docs/tasks/speed.md
       - docs/tasks/batches.md
       - docs/tasks/long-jobs.md
       - docs/tasks/limits.md

@@ -182,7 +182,7 @@ def latency(url, tasks):
         return latencies(worker, lambda: queue.send("default", {"sent_at": time.monotonic()}), tasks)
 
 
-def backlog(url, tasks, batch_function=None, handler=None, gets_session=False, slots=1, **options):
+def backlog(url, tasks, batch_function=None, handler=None, gets_session=False, slots=1, prefetch=0, **options):
     from apps import batch_shop, confirm, engine, same_handler_shop
 
     def count_unconfirmed():
@@ -209,7 +209,8 @@ def backlog(url, tasks, batch_function=None, handler=None, gets_session=False, s
             messages = [confirm.message(order_id) for order_id in range(count)]
         for first in range(0, count, SEND_ALL_MAX):
             queue.send_all(messages[first : first + SEND_ALL_MAX])
-        with Worker("-m", "recovery", "work", "--app", app, "--slots", str(slots), BENCH_TASKS=str(tasks)) as worker:
+        flags = ["--app", app, "--slots", str(slots), *(["--prefetch", str(prefetch)] if prefetch else [])]
+        with Worker("-m", "recovery", "work", *flags, BENCH_TASKS=str(tasks)) as worker:
             yield from measure_backlog(url, worker, count_unconfirmed, tasks=tasks, **options)
         check_done(queue, count)
 

@@ -28,17 +28,19 @@ from .example import round_trips
 LIBRARIES = {"asyncpg pool": ("asyncpg",), "Session": (), "AsyncSession": ("asyncpg", "greenlet")}
 """The handlers, with the optional libraries that each needs."""
 PGQUEUER_SLOTS_MIN = 2
+PREFETCH = 60
 
 
 def _group(handler: str, slots: int) -> list[Row]:
     at_once = max(slots, PGQUEUER_SLOTS_MIN)
     rows = [
         Row("recovery", "recovery", queues.RECOVERY),
+        Row("recovery", f"recovery with prefetch={PREFETCH}", queues.RECOVERY, options={"prefetch": PREFETCH}),
         Row("pgqueuer", f"pgqueuer, {at_once} at once", queues.PGQUEUER, options={"slots": at_once}),
         Row("no-queue", "no queue", queues.NO_QUEUE),
     ]
     if slots > 1:
-        rows.insert(2, Row("pgqueuer", "pgqueuer, no limit", queues.PGQUEUER, options={"has_limit": False}))
+        rows.insert(3, Row("pgqueuer", "pgqueuer, no limit", queues.PGQUEUER, options={"has_limit": False}))
     scale = 0.5 if slots == 1 else 1.5
     if handler == "asyncpg pool":
         scale *= 2

@@ -12,6 +12,7 @@ import signal
 import sys
 import threading
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from .chunks import add_function
 
 SLOTS = {"threads": 4, "coroutines": 20, "batches": 2}
 """By the name of the handler, or of the App's factory."""
+PREFETCH = 10
 PLACE_VARIABLE = "RECOVERY_TORTURE_PLACE"
 STEM_VARIABLE = "RECOVERY_TORTURE_STEM"
 _opening = threading.Lock()
@@ -46,6 +48,8 @@ def live(plan: Plan, role: str, name: str) -> None:
     _stop_with_parent()
     options = [f"--slots={SLOTS[role]}", f"--owner={name}", f"--as={role}"]
     options += [f"--table-prefix={plan.prefix}", f"--lease-seconds={LEASE_SECONDS}", "--grace=0.5"]
+    if zlib.crc32(name.encode()) % 2:  # Half of the workers.
+        options.append(f"--prefetch={PREFETCH}")
     if role == "batches":
         options.append(f"--app={__name__}:{role}()")
         os.environ[PLACE_VARIABLE] = f"{plan.prefix} {plan.url}"

@@ -39,15 +39,16 @@ def queues_of(open_tasks: OpenTasks, *, with_ended: bool) -> list[QueueStatus]:
     parked = _parked_counts(open_tasks.connection, open_tasks.tables.tasks)
     ended = _ended_counts(open_tasks.connection, open_tasks.tables) if with_ended else {}
     paused = WorkerSql(open_tasks.unit).pauses()
+    prefetched = WorkerSql(open_tasks.unit).count_prefetched(open_tasks.may_be_running)
     limits = _limits(open_tasks)
     names = sorted({*open_tasks.by_queue, *parked, *ended, *paused, *limits})
     return [
         QueueStatus(
             queue=name,
-            waiting=sum(row.waiting for row in rows),
+            waiting=sum(row.waiting for row in rows) + prefetched[name],
             later=sum(row.open - row.running - row.waiting for row in rows),
             retrying=sum(row.retrying for row in rows),
-            running=sum(row.running for row in rows),
+            running=max(0, sum(row.running for row in rows) - prefetched[name]),
             ended=ended.get(name, (0, 0))[0],
             events=ended.get(name, (0, 0))[1],
             oldest_at=min((row.oldest_at for row in rows if row.waiting), default=None),

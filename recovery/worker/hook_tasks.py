@@ -73,7 +73,12 @@ class HookTasks:
         if isinstance(route, Route):
             self._add(app_hooks, APP, queue, own, {None: "app_on_abandoned"})
             shared = FunctionRoutes(
-                route.queues, route.slots, route.pause_after, pause_all=route.pause_all, handler=route
+                route.queues,
+                route.slots,
+                route.pause_after,
+                pause_all=route.pause_all,
+                handler=route,
+                prefetch=route.prefetch,
             )
         else:
             shared = route

@@ -63,6 +63,8 @@ class ClaimableTaskRow(ClaimableRow, MessageRow):
     budget_usd: float | None
     has_default_attempts: bool | None
     tenant: str | None
+    key: str | None
+    max_attempts: int
 
 
 def tenant_in_queue(queue: str, tenant: str | None) -> str:

@@ -21,13 +21,11 @@ from recovery.storage.log import warn_once
 from recovery.worker.batches.call_size import POSTPONEMENTS_MAX, CallSize
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.batches.outages import Outages
-from recovery.worker.execution.attempt import Attempt, Ending, Kind
+from recovery.worker.execution.attempt import WAIT_SECONDS_MAX, Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.gate import can_spare_attempt
 from recovery.worker.execution.interruptions import Interruption
 
-WAIT_SECONDS_MAX: Final = 1.0
-"""How long a claimed task may wait for its first call before it is left to other workers."""
 GROW_AFTER_SECONDS: Final = 10.0
 """How long a worker keeps its claims smaller after it has had to release tasks."""
 NEEDLESS_FAILURES_MAX: Final = 3

@@ -20,7 +20,9 @@ from recovery.worker.execution.failure_hooks import Failures
 from recovery.worker.execution.gate import apply_own_limits
 from recovery.worker.execution.heartbeat import Heartbeat
 from recovery.worker.execution.keeper import Keeper
+from recovery.worker.execution.reserve import STORE_SECONDS
 from recovery.worker.execution.runner import Runner
+from recovery.worker.execution.slots import Slots
 from recovery.worker.execution.state import Observers, RunState, WorkerState
 
 
@@ -62,6 +64,10 @@ class Occupancy:
         )
         self.ended: deque[Attempt] = deque()
         """The attempts that have ended and still hold their slots. Any thread may append one, without the lock."""
+        self._passed: dict[Attempt, Ending] = {}
+        """The outcomes of the attempts that have passed their slots on, until the next `collect_ended`."""
+        self._inline_until = math.inf
+        """When the scheduler's own thread must stop running prefetched tasks, in order to store their outcomes."""
 
     def start(self, claims: Sequence[Claim], numbers: Mapping[str, int]) -> None:
         """Assign slots to the tasks that a transaction has claimed, and call their handlers."""
@@ -80,36 +86,93 @@ class Occupancy:
         if self._observers.ledger is not None:
             for attempt in attempts:
                 self._observers.ledger.add(attempt)
-        calls = self.batches.hold(attempts, now)
-        for call in calls:
-            if (refusal := state.slots_of[call.claim.queue].occupy(call, now)) is not None:
-                call.end(refusal)
+        calls = []
+        for call in self.batches.hold(attempts, now):
+            slots = state.slots_of[call.claim.queue]
+            if slots.reserve.size and (slots.reserve.tasks or slots.free <= 0):
+                slots.reserve.add(call)
+            else:
+                calls.append(_occupy(slots, call, now))
         self._run.attempts.update(attempts)
         state.count_tasks(len(attempts))
-        self._start_calls(calls + self.batches.next_calls())
+        self._start_calls(calls + self._next_calls())
 
     def start_waiting(self) -> bool:
         """Start the claimed tasks that wait for a slot. Return False if none can start."""
-        return self._start_calls(self.batches.next_calls())
+        return self._start_calls(self._next_calls())
+
+    def _next_calls(self) -> list[Attempt]:
+        calls = self.batches.next_calls()
+        for slots in self._state.prefetching:
+            while slots.free > 0 and self._may_begin_prefetched(slots, now := self._state.now()):
+                calls.append(_occupy(slots, slots.reserve.take_next(now), now))
+        return calls
+
+    def _may_begin_prefetched(self, slots: Slots, now: float) -> bool:
+        if not slots.reserve.tasks or now >= slots.reserve.late_at():
+            return False
+        return not (self._state.stopping or self._run.may_be_replaced or slots.has_paused_queue(now))
+
+    def pass_slots(self, own: Attempt | None = None) -> bool:
+        """Give the slots of plain successes to prefetched tasks. Return False if an ending needs an exchange now.
+
+        The thread that has just ended the attempt `own` may call this. It neither blocks nor reports.
+        """
+        now = self._state.now()
+        calls = []
+        while self.ended and now < self._inline_until:
+            attempt = self.ended[0]
+            slots = self._state.slots_of[attempt.claim.queue]
+            if not (self._may_begin_prefetched(slots, now) and attempt.is_plain_success()):
+                break
+            assert attempt.ending is not None
+            self._passed[self.ended.popleft()] = attempt.ending
+            attempt.pass_slot()
+            self._vacate(slots, attempt, attempt.ending, now)
+            calls.append(_occupy(slots, slots.reserve.take_next(now), now))
+        if calls and (admitted := self._admit(calls)):
+            self._runner.start(admitted, after=own)
+        return not self.ended
+
+    def release_waiting(self) -> bool:
+        """Give back the claimed tasks that cannot begin in time. Return whether any may follow."""
+        for slots in self._state.prefetching:
+            if slots.reserve.tasks and not self._may_begin_prefetched(slots, self._state.now()):
+                outcomes = {attempt: endings.unbegun(attempt.claim) for attempt in slots.reserve.take_all()}
+                for attempt, ending in outcomes.items():
+                    attempt.end(ending)
+                self._add_outcomes(outcomes)
+        return self.batches.release_waiting() or self._state.has_prefetched()
 
     def _start_calls(self, calls: Sequence[Attempt]) -> bool:
         if not calls:
             return False
+        if calls := self._admit(calls):
+            is_inline = self._runner.threads.is_inline
+            holds_up_endings = is_inline and (self.release_waiting() or self._completer.has_unstored())
+            if holds_up_endings:
+                self._inline_until = self._state.now() + STORE_SECONDS
+            with self._completer.storing_meanwhile(self._tend) if holds_up_endings else nullcontext():
+                self._runner.start(calls)
+        return True
+
+    def _tend(self) -> bool:
+        self._collect_passed()
+        return self.release_waiting()
+
+    def _admit(self, calls: Sequence[Attempt]) -> Sequence[Attempt]:
+        """Count calls that have been given a slot as running, and return those whose handlers are to be called."""
         state = self._state
-        threads = self._runner.threads
         self._run.notice_starts(len(calls))
         if state.stopping:  # The stop was requested during the exchange.
             for call in calls:
                 call.end(endings.released(call.claim, began=False))
         self.ended.extend(call for call in calls if call.ending is not None)
         if calls := [call for call in calls if call.ending is None]:
-            if state.slot_count == 1 and not threads.is_embedded:
+            if state.slot_count == 1 and not self._runner.threads.is_embedded:
                 handlers.only_attempt = calls[0]
             self._keeper.supervise(calls)
-            holds_up_endings = threads.is_inline and (self.batches.release_waiting() or self._completer.has_unstored())
-            with self._completer.storing_meanwhile(self.batches.release_waiting) if holds_up_endings else nullcontext():
-                self._runner.start(calls)
-        return True
+        return calls
 
     def are_hooks_due(self) -> bool:
         """Return whether `start_late_hooks` has something to start."""
@@ -126,7 +189,7 @@ class Occupancy:
             self._late_hooks.add(attempt)
             self._run.attempts.add(attempt)
             self._run.notice_starts(1)
-            self._state.slots_of[attempt.claim.queue].reserve(1)
+            self._state.slots_of[attempt.claim.queue].take(1)
             self._keeper.supervise([attempt])
             self._runner.end_after_hooks(attempt, Ending(Kind.FAILED, None), failure)
 
@@ -135,28 +198,40 @@ class Occupancy:
         state = self._state
         run = self._run
         now = state.now()
+        self._collect_passed()
         while self.ended:
             attempt = self.ended.popleft()
             ending = attempt.ending
             assert ending is not None
-            run.notice_end()
             slots = state.slots_of[attempt.claim.queue]
             if attempt in self._late_hooks:
+                run.notice_end()
                 self._late_hooks.remove(attempt)
                 run.attempts.remove(attempt)
-                slots.unreserve(1)
+                slots.give_back(1)
                 run.expect_work()  # A hook may have sent a task.
                 continue
-            state.hook_turns.notice_end(attempt.claim.queue, now - attempt.began_at, now)
-            if slots.vacate(attempt, ending, now, counts_failures=not self._is_brief):
-                self._heartbeat.request_heartbeat()
-                run.expect_work()
+            self._vacate(slots, attempt, ending, now)
             if self._is_brief and ending.pause is not None and ending.pause.seconds == math.inf:
                 state.abort(Misconfigured(str(ending.pause)))
             if slots.batcher is None:
                 self._add_outcomes({attempt: ending})
             else:
                 self.batches.collect(slots.batcher, attempt, ending)
+
+    def _collect_passed(self) -> None:
+        if passed := self._passed:
+            self._passed = {}
+            self._add_outcomes(passed)
+
+    def _vacate(self, slots: Slots, attempt: Attempt, ending: Ending, now: float) -> None:
+        self._run.notice_end()
+        self._state.hook_turns.notice_end(attempt.claim.queue, now - attempt.began_at, now)
+        if slots.reserve.size and self._observers.ledger is not None and attempt.is_plain_success():
+            self._observers.ledger.succeed(attempt, ending)
+        if slots.vacate(attempt, ending, now, counts_failures=not self._is_brief):
+            self._heartbeat.request_heartbeat()
+            self._run.expect_work()
 
     def _add_outcomes(self, outcomes: Mapping[Attempt, Ending]) -> None:
         """Queue outcomes to be stored, and report those that need no storing."""
@@ -190,3 +265,10 @@ class Occupancy:
             has_ended |= slots_of[unpauses.queue].end_pauses_if_unpaused(unpauses, self._state.now())
         if has_ended:
             self._run.expect_work()
+
+
+def _occupy(slots: Slots, call: Attempt, now: float) -> Attempt:
+    """Give a call its slot, and end it at once if it may not run."""
+    if (refusal := slots.occupy(call, now)) is not None:
+        call.end(refusal)
+    return call

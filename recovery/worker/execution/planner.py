@@ -117,6 +117,7 @@ class Planner:
             return False
         is_unusual = self._isolation is not Isolation.NONE or self._completer.has_unstored()
         is_unusual |= queue in state.limited_queues or bool(state.hook_turns.waiting)
+        is_unusual |= bool(slots.reserve.size)
         is_paused = slots.resumed or slots.queues_with_pauses(now)
         may_have_work = slots not in self._found_empty
         return may_have_work and state.may_claim() and not (self.has_finished() or is_unusual or is_paused)
@@ -140,7 +141,11 @@ class Planner:
         state = self._state
         queues = tuple(queue for slots in state.slots for queue in slots.unpaused_queues(now))
         with_work = (slots for slots in state.slots if slots not in self._found_empty)
-        exchange.demands = [demand for slots in with_work for demand in slots.demands(now, self._batch_max)]
+        exchange.demands = [
+            demand
+            for slots in with_work
+            for demand in slots.demands(now, self._batch_max, may_prefetch=self._may_prefetch(slots))
+        ]
         if state.tasks_left < math.inf:
             asked = sum(demand.limit for other in self.in_flight for demand in other.demands)
             exchange.demands = self._ration_demands(exchange.demands, skipped, int(state.tasks_left) - asked)
@@ -149,10 +154,18 @@ class Planner:
         if state.hook_turns.waiting:
             exchange.hook_turns = state.hook_turns.head_starts(now)
             exchange.starts_since_hook = state.hook_turns.starts_since_hook()
-        if self._isolation is not Isolation.NONE and queues:
+        if self._isolation is not Isolation.NONE and queues and not state.has_prefetched():
             exchange.isolated_from = queues
             has_waiting = any(batcher.has_tasks() for batcher in state.batchers.values())
             exchange.is_idle = not (self._run.running or self.in_flight or has_waiting)
+
+    def _may_prefetch(self, slots: Slots) -> bool:
+        state = self._state
+        if not slots.reserve.size or self._once or not state.renews_claims:
+            return False
+        # At each poll the reserves run empty, so that hook tasks and tasks that must run alone get their turn.
+        is_usual = self._isolation is Isolation.NONE and not state.hook_turns.waiting
+        return is_usual and state.limited_queues.isdisjoint(slots.queues)
 
     def _demands_for_once(self, queues: tuple[str, ...]) -> list[Demand]:
         if (slots := self._state.only_slots) is None:
@@ -176,12 +189,12 @@ class Planner:
         """Keep another thread from claiming for the same slots as this exchange, during a `with` block."""
         self.in_flight.append(exchange)
         for demand in exchange.demands:
-            self._state.slots_of[demand.queues[0]].reserve(demand.limit)
+            self._state.slots_of[demand.queues[0]].take(demand.slot_count())
         try:
             yield
         finally:
             for demand in exchange.demands:
-                self._state.slots_of[demand.queues[0]].unreserve(demand.limit)
+                self._state.slots_of[demand.queues[0]].give_back(demand.slot_count())
             self.in_flight.remove(exchange)
 
     def notice_answer(self, exchange: Exchange, answer: Exchanged, *, is_outdated: bool) -> None:
@@ -207,7 +220,8 @@ class Planner:
         groups = {slots_of[queue] for queue in asked}
         self._found_empty.update(slots for slots in groups if not slots.notice_claim(claimed, asked))
         for demand in exchange.demands:
-            if sum(claimed[queue] for queue in demand.queues) == demand.limit or not limited.isdisjoint(demand.queues):
+            is_full = sum(claimed[queue] for queue in demand.queues) >= demand.slot_count()
+            if is_full or not limited.isdisjoint(demand.queues):
                 self._found_empty.discard(slots_of[demand.queues[0]])
 
     def notice_nothing_to_claim(self) -> None:
