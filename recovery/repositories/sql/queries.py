@@ -63,8 +63,6 @@ class ClaimableTaskRow(ClaimableRow, MessageRow):
     budget_usd: float | None
     has_default_attempts: bool | None
     tenant: str | None
-    key: str | None
-    max_attempts: int
 
 
 def tenant_in_queue(queue: str, tenant: str | None) -> str:

@@ -227,8 +227,10 @@ class Occupancy:
     def _vacate(self, slots: Slots, attempt: Attempt, ending: Ending, now: float) -> None:
         self._run.notice_end()
         self._state.hook_turns.notice_end(attempt.claim.queue, now - attempt.began_at, now)
-        if slots.reserve.size and self._observers.ledger is not None and attempt.is_plain_success():
-            self._observers.ledger.succeed(attempt, ending)
+        if slots.reserve.size:
+            slots.reserve.notice_end(attempt, now)
+            if self._observers.ledger is not None and attempt.is_plain_success():
+                self._observers.ledger.succeed(attempt, ending)
         if slots.vacate(attempt, ending, now, counts_failures=not self._is_brief):
             self._heartbeat.request_heartbeat()
             self._run.expect_work()

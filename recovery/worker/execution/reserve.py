@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from recovery.model.exchange import WAITING_ATTEMPTS_MIN, PrefetchDemand
+from recovery.model.exchange import WAITING_ATTEMPTS_MIN, PrefetchDemand, may_wait
 from recovery.worker.execution.attempt import WAIT_SECONDS_MAX, Attempt
 from recovery.worker.execution.callees import Callee
 
@@ -18,21 +18,32 @@ STORE_SECONDS: Final = 0.04
 class Reserve:
     """The claimed tasks that wait for one group of slots. Callers must hold the scheduler's lock."""
 
-    def __init__(self, size: int, callees: Iterable[Callee]) -> None:
+    def __init__(self, size: int, slot_count: int, callees: Iterable[Callee]) -> None:
+        self._slot_count = slot_count
         self.size = size
         # A task that has the default of three attempts gets its function's lower number only when it begins.
         has_fewer = any((callee.max_attempts or math.inf) < WAITING_ATTEMPTS_MIN for callee in callees)
         self._attempts_min = WAITING_ATTEMPTS_MIN + has_fewer
         self.tasks: deque[Attempt] = deque()
-        self._has_moved = False
-        """Whether a task has begun since the last claim. If all slots are stuck, other workers should get the tasks."""
+        self._wanted = 0
+        """How many tasks the next claim fills this up to. A worker that is idle or stuck leaves them to others."""
 
-    def demand(self, queues: tuple[str, ...], free: int) -> PrefetchDemand | None:
-        """Return the demand that fills the free slots and this reserve, or None if the reserve needs no tasks."""
-        if not (self.size and (free or self._has_moved)) or len(self.tasks) > self.size // 2:
+    def notice_end(self, attempt: Attempt, now: float) -> None:
+        """Let the next claim ask for as many tasks like this one as the slots could begin in time."""
+        claim = attempt.claim
+        if may_wait(claim, claim.attempt, claim.lease_until, self._attempts_min):
+            share = 2 * (now - attempt.began_at) / WAIT_SECONDS_MAX / self._slot_count
+            self._wanted = self.size if share * self.size <= 1 else int(1 / share)
+        else:
+            self._wanted = 0
+
+    def take_demand(self, queues: tuple[str, ...], free: int) -> PrefetchDemand | None:
+        """Return the demand that fills the free slots and this reserve, once. None means that it needs no tasks."""
+        wanted = self._wanted
+        self._wanted = 0
+        if not wanted or len(self.tasks) > wanted // 2:
             return None
-        self._has_moved = False
-        return PrefetchDemand(queues, free + self.size - len(self.tasks), free, self._attempts_min)
+        return PrefetchDemand(queues, free + wanted - len(self.tasks), free, self._attempts_min)
 
     def add(self, attempt: Attempt) -> None:
         """Keep a task until a slot is free."""
@@ -41,7 +52,6 @@ class Reserve:
 
     def take_next(self, now: float) -> Attempt:
         """Remove the oldest task, which is about to begin."""
-        self._has_moved = True
         attempt = self.tasks.popleft()
         attempt.leave_reserve(now)
         return attempt
@@ -52,7 +62,7 @@ class Reserve:
 
     def take_all(self) -> list[Attempt]:
         """Remove all tasks in order to give them back."""
-        self._has_moved = False
+        self._wanted = 0
         tasks = list(self.tasks)
         self.tasks.clear()
         return tasks

@@ -44,6 +44,12 @@ def shop(open_queue):
     return open_queue(principal="shop", lease_seconds=60)
 
 
+@pytest.fixture
+def patient(monkeypatch):
+    """Every task counts as quick, and none waits too long, however busy the machine is."""
+    monkeypatch.setattr("recovery.worker.execution.reserve.WAIT_SECONDS_MAX", 600)
+
+
 def plain(count, **options):
     return [Message("default", {"n": number}, **options) for number in range(count)]
 
@@ -89,7 +95,7 @@ def test_4_50_a_retry_and_a_queue_with_limits_are_not_prefetched(shop):
     assert (len(claim_ahead(shop, free=2)), len(claim_ahead(shop, free=0))) == (2, 0)
 
 
-def test_4_50_tasks_share_exchanges_but_never_slots(shop, way, monkeypatch):
+def test_4_50_tasks_share_exchanges_but_never_slots(shop, way, monkeypatch, patient):
     slots = 1 if way.name == "main thread" else 3
     way.app.queue("default", slots=slots, prefetch=20)
     free_slots = threading.Semaphore(slots)
@@ -108,6 +114,20 @@ def test_4_50_tasks_share_exchanges_but_never_slots(shop, way, monkeypatch):
     assert [(task.result, task.attempts) for task in sent(shop)] == [(2 * number, 1) for number in range(200)]
     assert (order if slots == 1 else sorted(order)) == list(range(200))
     assert slots < max(len(exchange.updates) for exchange in exchanges) <= 20 + slots
+
+
+@pytest.mark.parametrize(
+    ("seconds", "options", "limit"), [(0, {}, 21), (0.125, {}, 5), (2, {}, 1), (0, {"expires_in": 30}, 1)]
+)
+def test_4_50_only_a_quick_task_that_could_wait_makes_it_prefetch(open_queue, monkeypatch, seconds, options, limit):
+    """An idle worker would otherwise take a whole burst of slow tasks away from the others."""
+    clock = ManualClock(1_800_000_000)
+    queue = open_queue(principal="shop", clock=clock)
+    queue.send_all(plain(6, **options))
+    exchanges = count_exchanges(queue, monkeypatch)
+    Worker(queue, lambda payload: clock.advance(seconds), prefetch=20).run(drain=True)
+    limits = [demand.limit for exchange in exchanges for demand in exchange.demands]
+    assert (limits[0], max(limits)) == (1, limit)
 
 
 def test_4_50_without_prefetch_a_worker_claims_only_for_its_slots(shop, monkeypatch):
@@ -139,7 +159,7 @@ def test_4_50_behind_a_slow_task_successes_are_stored_and_the_others_go_back(sho
 
 
 @pytest.mark.parametrize("cause", ["stop", "Postponed"])
-def test_4_50_all_go_back_at_a_stop_or_a_pause(shop, cause):
+def test_4_50_all_go_back_at_a_stop_or_a_pause(shop, cause, patient):
     def handler(payload):
         if payload["n"] == 5 and cause == "Postponed":
             raise Postponed(seconds=600)
@@ -166,8 +186,7 @@ def test_4_50_a_failure_and_what_others_wait_for_are_stored_before_the_next_task
 
 
 @pytest.mark.slow
-def test_4_50_reports_show_no_more_running_tasks_than_slots(shop, monkeypatch):
-    monkeypatch.setattr("recovery.worker.execution.reserve.WAIT_SECONDS_MAX", 60)
+def test_4_50_reports_show_no_more_running_tasks_than_slots(shop, patient):
     may_end = threading.Event()
     shop.send_all(plain(20))
     with running(shop, lambda payload: payload["n"] >= 2 and may_end.wait(30), slots=2, prefetch=10):
@@ -176,6 +195,7 @@ def test_4_50_reports_show_no_more_running_tasks_than_slots(shop, monkeypatch):
             (status,) = shop.queues()
             assert (status.running, status.waiting) == (2, 16)
             assert [(queue.running, queue.waiting) for queue in shop.overview().queues] == [(2, 16)]
+            assert [len(worker.claims) for worker in shop.workers()] == [2]
         finally:
             may_end.set()
 
