@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import sessionmaker
 
-from recovery import App, ManualClock, Message, Misconfigured, Postponed
+from recovery import App, ManualClock, Message, Misconfigured, Postponed, WorkerSlots
 from recovery.model.exchange import Exchange, PrefetchDemand
 from recovery.testing import sent
 from recovery.worker import EmbeddedWorker, Worker
@@ -93,6 +93,18 @@ def test_4_50_a_retry_and_a_queue_with_limits_are_not_prefetched(shop):
     assert len(claim_ahead(shop)) == 1
     shop.limit("default", running=50)
     assert (len(claim_ahead(shop, free=2)), len(claim_ahead(shop, free=0))) == (2, 0)
+
+
+@pytest.mark.parametrize(("prefetch", "first"), [(10, 0), (0, 2)])
+def test_4_50_the_tasks_of_a_dead_worker_that_prefetched_keep_their_places(open_queue, prefetch, first):
+    clock = ManualClock(1_800_000_000)
+    queue = open_queue(principal="shop", clock=clock, lease_seconds=60)
+    queue.send_all(plain(5))
+    queue.note_worker("dead", ["default"], slots=[WorkerSlots(("default",), 1, prefetch=prefetch)])
+    queue.claim_batch("dead", 2)
+    clock.advance(60)
+    queue.reconcile()
+    assert queue.claim("w").payload == {"n": first}
 
 
 def test_4_50_tasks_share_exchanges_but_never_slots(shop, way, monkeypatch, patient):
