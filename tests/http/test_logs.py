@@ -116,7 +116,7 @@ def test_follow_prints_each_part_once(database_url, command, monkeypatch):
         raise handlers.Failed("no")
 
     with Queue.open(database_url, principal="shop", backoff=0) as queue:
-        queue.send("default", {}, message_id="m-1")
+        queue.send("default", {}, message_id="m-1", max_attempts=3)
         monkeypatch.setattr(logs_command, "time", type("Time", (), {"sleep": lambda _: work(queue, attempt)}))
         followed = command.run("logs", "-f", "m-1")
     assert (followed.code, followed.out) == (1, "attempt 1\nattempt 2\nattempt 3\n")

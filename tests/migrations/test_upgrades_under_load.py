@@ -88,9 +88,9 @@ def test_9_1_a_sender_that_waits_for_the_upgrades_own_transaction(empty_url, poo
 
 @pytest.mark.slow
 def test_9_1_tables_that_no_revision_changes_stay_free(empty_url):
-    create(empty_url, "0010")
-    with psycopg.connect(empty_url) as receiver:
-        receiver.execute("DELETE FROM receipts")
+    create(empty_url, "0031")
+    with psycopg.connect(empty_url) as worker:
+        worker.execute("DELETE FROM tasks")
         assert migrate(empty_url) == VERSION
 
 

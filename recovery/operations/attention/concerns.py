@@ -25,7 +25,7 @@ from recovery.operations.listing import queues_of
 from recovery.operations.long_runs import LongRuns
 from recovery.repositories.sql.access.webhook_deliveries import WebhookSql
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleSql
-from recovery.repositories.sql.tasks.reruns import RerunSql
+from recovery.repositories.sql.tasks.rerun_entries import RerunSql
 from recovery.repositories.sql.tasks.workers import WorkerSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.moves import marks

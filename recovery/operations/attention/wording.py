@@ -27,7 +27,7 @@ from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleTimeRow
-from recovery.repositories.sql.tasks.reruns import RerunCount
+from recovery.repositories.sql.tasks.rerun_entries import RerunCount
 from recovery.short_ids import short_id
 from recovery.storage.moves.marks import Departure
 

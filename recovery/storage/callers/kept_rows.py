@@ -6,7 +6,7 @@ query that finds one reads it afresh. This relies on private parts of the ORM, w
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import ref
@@ -14,23 +14,38 @@ from weakref import ref
 import sqlalchemy as sa
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import InstanceState, Session, SessionTransaction
-
-BeforeReload = Callable[["InstanceState[Any]"], None]
+    from sqlalchemy.orm import Session, SessionTransaction
 
 
-def end_reading(session: Session, *, invalidate: bool = False, before_reload: BeforeReload | None = None) -> None:
+class Queries:
+    """Knows whether a session's latest statement loads a relationship.
+
+    That is no request for fresh values. If it reloaded an object, a conflict with its earlier values would go unseen.
+    """
+
+    is_lazy_load = False
+
+    def notice(self, context: Any) -> None:
+        """Record the execution context of a statement that is about to run."""
+        options = context.execution_options.get("_sa_orm_load_options")
+        self.is_lazy_load = getattr(options, "_lazy_loaded_from", None) is not None
+
+
+def end_reading(session: Session, queries: Queries | None = None, *, invalidate: bool = False) -> None:
     """End a transaction without touching any object, and return its connections to their pools.
 
-    `before_reload` gets each object whose values a later query is about to replace.
+    With `queries`, loading a relationship leaves the objects as they are.
     """
     while (transaction := _innermost(session)) is not None:
         transaction.close(invalidate)
-    mark_stale(session, before_reload)
+    mark_stale(session, queries)
 
 
-def roll_back_changes(session: Session) -> None:
-    """Roll back a session, but expire only the objects that its transaction has changed."""
+def roll_back_changes(session: Session, written_names: Collection[str] = ()) -> None:
+    """Roll back a session, but expire only the objects that its transaction may have changed.
+
+    That includes all rows of the tables whose names, in lower case, are among `written_names`.
+    """
     transaction: Any = session.get_transaction()
     if transaction is not None:
         restore = transaction._restore_snapshot
@@ -39,6 +54,10 @@ def roll_back_changes(session: Session) -> None:
             session.rollback()
         finally:
             del transaction._restore_snapshot
+    for row in list(session.identity_map.values()) if written_names else ():
+        state: Any = sa.inspect(row)
+        if any(table.name.lower() in written_names for table in state.mapper.tables):
+            session.expire(row)
     mark_stale(session)
 
 
@@ -52,10 +71,10 @@ def discard_unflushed(session: Session) -> None:
         session.expire(row)
 
 
-def mark_stale(session: Session, before_reload: BeforeReload | None = None) -> None:
+def mark_stale(session: Session, queries: Queries | None = None) -> None:
     """Let the next query that finds one of a session's present objects read it afresh."""
     if keys := set(session.identity_map.keys()):
-        _StaleRows(session, keys, before_reload)
+        _StaleRows(session, keys, queries)
 
 
 def _innermost(session: Session) -> SessionTransaction | None:
@@ -65,11 +84,12 @@ def _innermost(session: Session) -> SessionTransaction | None:
 class _StaleRows:
     """Expires each stale object at the moment when the ORM looks it up in order to load it."""
 
-    def __init__(self, session: Any, keys: set[Any], before_reload: BeforeReload | None) -> None:
-        self._before_reload = before_reload
+    def __init__(self, session: Any, keys: set[Any], queries: Queries | None) -> None:
+        self._queries = queries
         self._session = ref(session)  # With a cycle, only the garbage collector could free the session.
         self._keys = keys
-        self._may_load = True
+        self._may_load: bool | None = None
+        """Set during a lookup that comes before any statement."""
         session.identity_map.get = partial(self._get, ref(session.identity_map))
         session._identity_lookup = self._look_up
         session._merge = partial(self._keep, "_merge")
@@ -78,13 +98,12 @@ class _StaleRows:
     def _get(self, reference: ref[Any], key: object, default: object = None) -> Any:
         identity_map: Any = reference()
         row = type(identity_map).get(identity_map, key, default)
-        if self._may_load and key in self._keys:
+        is_lazy_load = self._queries is not None and self._queries.is_lazy_load
+        if key in self._keys and (not is_lazy_load if self._may_load is None else self._may_load):
             state: Any = None if row is default else sa.inspect(row)
             if state is None or not state.modified:
                 self._keys.discard(key)
                 if state is not None:
-                    if self._before_reload is not None:
-                        self._before_reload(state)
                     state._expire(state.dict, identity_map._modified)
         return row
 
@@ -93,11 +112,12 @@ class _StaleRows:
         from sqlalchemy.orm import PassiveFlag
 
         session: Any = self._session()
-        self._may_load = bool(options.get("passive", PassiveFlag.SQL_OK) & PassiveFlag.SQL_OK)
+        is_lazy_load = self._queries is not None and options.get("lazy_loaded_from") is not None
+        self._may_load = bool(options.get("passive", PassiveFlag.SQL_OK) & PassiveFlag.SQL_OK) and not is_lazy_load
         try:
             return type(session)._identity_lookup(session, *arguments, **options)
         finally:
-            self._may_load = True
+            self._may_load = None
 
     def _keep(self, method: str, instance: object, *arguments: object, **options: object) -> Any:
         """Stop treating an object as stale if it is added or merged again, because its caller relies on its values."""

@@ -117,7 +117,7 @@ class Planner:
             return False
         is_unusual = self._isolation is not Isolation.NONE or self._completer.has_unstored()
         is_unusual |= queue in state.limited_queues or bool(state.hook_turns.waiting)
-        is_unusual |= bool(slots.reserve.size)
+        is_unusual |= slots.reserve.pays_off or bool(slots.reserve.tasks)
         is_paused = slots.resumed or slots.queues_with_pauses(now)
         may_have_work = slots not in self._found_empty
         return may_have_work and state.may_claim() and not (self.has_finished() or is_unusual or is_paused)
@@ -140,6 +140,8 @@ class Planner:
     def _add_demands(self, exchange: Exchange, skipped: Sequence[Demand], now: float) -> None:
         state = self._state
         queues = tuple(queue for slots in state.slots for queue in slots.unpaused_queues(now))
+        for idle in self._found_empty.intersection(state.prefetching):
+            idle.reserve.drop_demand()
         with_work = (slots for slots in state.slots if slots not in self._found_empty)
         exchange.demands = [
             demand

@@ -25,22 +25,27 @@ class Reserve:
         has_fewer = any((callee.max_attempts or math.inf) < WAITING_ATTEMPTS_MIN for callee in callees)
         self._attempts_min = WAITING_ATTEMPTS_MIN + has_fewer
         self.tasks: deque[Attempt] = deque()
+        self.pays_off = False
+        """Whether tasks like the last one may wait here, and are quick enough to share an exchange."""
         self._wanted = 0
         """How many tasks the next claim fills this up to. A worker that is idle or stuck leaves them to others."""
 
     def notice_end(self, attempt: Attempt, now: float) -> None:
         """Let the next claim ask for as many tasks like this one as the slots could begin in time."""
         claim = attempt.claim
-        if may_wait(claim, claim.attempt, claim.lease_until, self._attempts_min):
-            share = 2 * (now - attempt.began_at) / WAIT_SECONDS_MAX / self._slot_count
-            self._wanted = self.size if share * self.size <= 1 else int(1 / share)
-        else:
-            self._wanted = 0
+        seconds = max(now - attempt.began_at, 1e-6) / self._slot_count
+        shares_exchange = 2 * seconds <= STORE_SECONDS
+        self.pays_off = shares_exchange and may_wait(claim, claim.attempt, claim.lease_until, self._attempts_min)
+        self._wanted = min(self.size, int(WAIT_SECONDS_MAX / 2 / seconds)) if self.pays_off else 0
+
+    def drop_demand(self) -> None:
+        """Prefetch nothing until another task has ended."""
+        self._wanted = 0
 
     def take_demand(self, queues: tuple[str, ...], free: int) -> PrefetchDemand | None:
         """Return the demand that fills the free slots and this reserve, once. None means that it needs no tasks."""
         wanted = self._wanted
-        self._wanted = 0
+        self.drop_demand()
         if not wanted or len(self.tasks) > wanted // 2:
             return None
         return PrefetchDemand(queues, free + wanted - len(self.tasks), free, self._attempts_min)
@@ -62,7 +67,7 @@ class Reserve:
 
     def take_all(self) -> list[Attempt]:
         """Remove all tasks in order to give them back."""
-        self._wanted = 0
+        self.drop_demand()
         tasks = list(self.tasks)
         self.tasks.clear()
         return tasks

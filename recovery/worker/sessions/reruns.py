@@ -31,7 +31,7 @@ Key = tuple[Any, ...]
 
 
 @dataclass
-class Rows:
+class TableRows:
     """Rows of one table, by primary key."""
 
     mapper: Mapper[Any]
@@ -62,7 +62,7 @@ class Run:
         self._sends = sends
         self._may_run_twice = may_run_twice
         self.number: int = 1 if earlier is None else earlier.number + 1
-        self.rows: dict[sa.FromClause, Rows] = {} if earlier is None else earlier.rows
+        self.rows: dict[sa.FromClause, TableRows] = {} if earlier is None else earlier.rows
         """The rows that this run and the earlier ones have set out to update, with the tables in that order."""
         self.must_lock: bool = earlier is not None and earlier._next_run_locks()
         """Whether those rows have yet to be locked, before the function reads them."""

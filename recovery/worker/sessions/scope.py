@@ -16,7 +16,7 @@ from recovery import handlers
 from recovery.errors import RecoveryError
 from recovery.model.frozen import set_fields
 from recovery.queue import Queue, database_runtime
-from recovery.repositories.sql.tasks.reruns import RerunSql
+from recovery.repositories.sql.tasks.rerun_entries import RerunSql
 from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.short_ids import short_id
 from recovery.storage.log import warn_once

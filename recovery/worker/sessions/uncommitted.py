@@ -1,8 +1,8 @@
 """The one record of uncommitted work, for every transaction but the one that the worker commits.
 
-A `Watch` follows one session or connection, and has a `Work` for its transaction and for each open savepoint. An
-attempt's `OpenWork` knows which of them it uses, and what it has to commit. The checks of clauses 4.25, 4.26(e),
-4.33(m) and 11.37 read these. Sessions are referenced weakly, so that a forgotten one still gives up its locks.
+A `TransactionWatch` follows one session or connection, and has a `Work` for its transaction and for each open
+savepoint. An attempt's `OpenWork` knows which of them it uses, and what it has to commit. The checks of clauses 4.25,
+4.26(e), 4.33(m) and 11.37 read these. Sessions are referenced weakly, so that a forgotten one still gives up its locks.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -26,12 +27,13 @@ from recovery.storage.backends.base import BEGIN_OPTION, is_autocommit
 from recovery.storage.callers.async_sessions import proxy_of
 from recovery.storage.callers.observed_connections import Observer, observe, observer_of, report_async_close
 from recovery.storage.callers.savepoints import running_functions
-from recovery.storage.callers.sqlalchemy_internals import is_flushing, listen_to_session
+from recovery.storage.callers.sqlalchemy_internals import listen_to_session
 from recovery.storage.callers.write_patterns import (
     CHANGES_ROWS,
     LOCKS_READ_ROWS,
     RowIds,
     has_changed_rows,
+    names_in,
     updated_rows,
 )
 from recovery.storage.urls import is_same_place
@@ -49,6 +51,8 @@ INNER_SCOPE: Final = (
 )
 WATCH: Final = "_recovery_watch"
 """The attribute under which a session has its watch."""
+_used_watches: Final[ContextVar[frozenset[ref[TransactionWatch]]]] = ContextVar("recovery_watches", default=frozenset())
+"""The watches that the calling code has used. The asyncio tasks that it starts inherit them."""
 
 
 class Fate(Enum):
@@ -188,10 +192,9 @@ class OpenWork:
                 raise handlers.Failed(reason, retryable=False)
 
     def has_changes_on(self, engine: sa.Engine, apart_from: Session) -> bool:
-        """Return whether the calling thread or asyncio task has uncommitted changes for this engine's database."""
+        """Return whether the calling code, or its parent, has uncommitted changes for this engine's database."""
         # What a sibling is just committing has nothing to do with the caller, and would be found only by chance.
-        place = current_place()
-        for watch in (watch for watch in self.watches() if place in watch.places):
+        for watch in (watch for watch in self.watches() if ref(watch) in _used_watches.get()):
             # Another thread may be changing the session, and a session may have no engine.
             with suppress(RuntimeError, sa.exc.UnboundExecutionError):
                 if not (watch.is_hooks or watch.bind() is apart_from) and watch.has_changes_on(engine):
@@ -199,16 +202,14 @@ class OpenWork:
         return False
 
 
-class Watch(Observer):
+class TransactionWatch(Observer):
     """The open transaction of a session or a connection. Only the thread that uses it writes here."""
 
-    on_write: Callable[[Watch], None] | None = None
+    on_write: Callable[[TransactionWatch], None] | None = None
     beginner: ref[OpenWork] | None = None
     """The attempt whose handler has begun the transaction, if nobody else can be expected to end it."""
     users: tuple[ref[OpenWork], ...] = ()
     """The running attempts that have used the transaction."""
-    places: frozenset[int] = frozenset()
-    """The threads and asyncio tasks that have used it, as `current_place` identifies them."""
     thread_id: int | None = None
     """The thread in which a session has begun it."""
     is_hooks = False
@@ -254,9 +255,9 @@ class Watch(Observer):
         self.users = tuple(user for user in self.users if user() not in (None, attempt))
         attempt.forget(self.bind)
 
-    def _notice_place(self) -> None:
-        if (place := current_place()) not in self.places:
-            self.places |= {place}
+    def _notice_caller(self) -> None:
+        if (reference := ref(self)) not in (used := _used_watches.get()):
+            _used_watches.set(frozenset(each for each in used if each() is not None) | {reference})
 
     def expect_commit(self, attempt: OpenWork, reason: str) -> None:
         """Let an attempt fail with this reason unless the present work commits, or its handler discards it."""
@@ -306,7 +307,6 @@ class Watch(Observer):
                 attempt.forget(self.bind)
         self.work = Work(self.bind, None)
         self.users = ()
-        self.places = frozenset()
         self.beginner = self._sender = self._outer_error = self._close_fate = None
         self.is_hooks = self.is_inner = False
 
@@ -316,7 +316,7 @@ class Watch(Observer):
         return Fate.LOST if sys.exception() in (None, self._outer_error) else Fate.DISCARDED
 
 
-class ConnectionWatch(Watch):
+class ConnectionWatch(TransactionWatch):
     """Follows a connection that belongs to no session."""
 
     def notice_call(self, attempt: OpenWork) -> None:
@@ -354,7 +354,7 @@ class ConnectionWatch(Watch):
         self._close_fate = self._fate_of_close()
 
     def _notice_use(self) -> None:
-        self._notice_place()
+        self._notice_caller()
         if (attempt := running_work()) is not None and not _is_pool_job() and ref(attempt) not in self.users:
             self.is_hooks = not attempt.places
             self.add_user(attempt)
@@ -367,7 +367,7 @@ class ConnectionWatch(Watch):
             self._leave_innermost()
 
 
-class SessionWatch(Watch):
+class SessionWatch(TransactionWatch):
     """Follows a session and its connections."""
 
     _child: ref[asyncio.Task[Any]] | None = None
@@ -375,8 +375,8 @@ class SessionWatch(Watch):
     _write_checks: tuple[Callable[[], bool], ...] = ()
     """Ask each of its databases whether it has really written."""
     _follows_close = False
-    has_written_sql = False
-    """Whether the transaction has changed rows other than by a flush."""
+    written_names: frozenset[str] = frozenset()
+    """The names in the transaction's writes. A row of such a table may have been loaded with uncommitted values."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -388,7 +388,7 @@ class SessionWatch(Watch):
     def notice_begin(self, attempt: OpenWork, session: Session) -> None:
         """Record that an attempt's handler, one of its hooks, or one of its thread pools has begun the transaction."""
         self.add_user(attempt)
-        self._notice_place()
+        self._notice_caller()
         self.thread_id = threading.get_ident()
         if _is_pool_job():
             return
@@ -419,7 +419,7 @@ class SessionWatch(Watch):
             self.beginner = None
             self.users = ()
             return
-        self._notice_place()
+        self._notice_caller()
         if _is_pool_job():  # A job of a thread pool may outlive the handler.
             self.beginner = None
         elif asyncio._get_running_loop():
@@ -430,8 +430,8 @@ class SessionWatch(Watch):
     def before_statement(self, connection: sa.Connection, context: Any) -> bool:
         self.notice_use()
         is_write = super().before_statement(connection, context)
-        if is_write and not is_flushing(self.bind()):
-            self.has_written_sql = True
+        if is_write:
+            self.written_names |= names_in(context.statement)
         return is_write
 
     def notice_call(self, attempt: OpenWork) -> None:
@@ -490,7 +490,7 @@ class SessionWatch(Watch):
         if is_outermost:
             self._child = None
             self._write_checks = ()
-            self.has_written_sql = False
+            self.written_names = frozenset()
         self._leave_innermost()
 
     def _follow_close(self) -> None:
@@ -542,7 +542,7 @@ def _notice_locking_query(connection: sa.Connection, statement: str) -> None:
 def existing_watch(bind: object) -> Any:
     """Return the watch of a session or a connection, or None. A session's connections have that session's."""
     if isinstance(bind, sa.Connection):
-        return observer if isinstance(observer := observer_of(bind), Watch) else None
+        return observer if isinstance(observer := observer_of(bind), TransactionWatch) else None
     return getattr(bind, WATCH, None)
 
 

@@ -190,7 +190,7 @@ def test_4_19_a_service_extends_the_attempts_too(queue, remote, app, mail, caplo
         run_claimable(worker, app)
         queue.settings.clock.advance(60)
     Worker(worker, app).run(drain=True)
-    assert f"their code: {short_id(task_id)}" in caplog.text
+    assert short_id(task_id) in caplog.text.partition("Left open")[2]
 
 
 def test_4_19_a_drain_waits_for_three_default_attempts_and_for_all_named_ones(queue, app, mail, caplog):

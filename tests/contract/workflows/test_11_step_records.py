@@ -554,7 +554,7 @@ def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue):
         queue.checkpoint(claim, len(claims))
         task.sleep(5)
 
-    request = queue.send("request", {}, title="Refund", budget_usd=2, key="k").task_id
+    request = queue.send("request", {}, title="Refund", budget_usd=2, key="k", max_attempts=5).task_id
     run_claimable(queue, app)
     queue.answer(queue.questions()[0].task_id, "yes", by="boss")
     Worker(queue, app, owner="doctor").step()

@@ -242,6 +242,14 @@ def test_records_that_cannot_be_parsed_hold_up_nobody(project, capfd):
     assert "This worker pauses" not in capfd.readouterr().err
 
 
+def test_a_worker_that_prefetches_runs_every_task(project):
+    counters = project.load("counters", example("speed", "# counters.py"))
+    project.work("--app counters:app")
+    project.in_threads(counters.count_view.send)
+    project.finish()
+    assert sorted(task.payload["page"] for task in project.tasks(state="done")) == list(NUMBERS)
+
+
 def long_job(project, *parts, rows):
     """Start a worker for the module of long-jobs.md, with further code and so many orders."""
     orders = project.load("orders", example("long-jobs", "# orders.py"), *parts)

@@ -40,7 +40,8 @@ def clock():
 
 
 @pytest.fixture
-def shop(open_queue):
+def shop(open_queue, monkeypatch):
+    monkeypatch.setattr("recovery.worker.execution.reserve.STORE_SECONDS", 600)  # Any task is worth prefetching.
     return open_queue(principal="shop", lease_seconds=60)
 
 
@@ -129,7 +130,7 @@ def test_4_50_tasks_share_exchanges_but_never_slots(shop, way, monkeypatch, pati
 
 
 @pytest.mark.parametrize(
-    ("seconds", "options", "limit"), [(0, {}, 21), (0.125, {}, 5), (2, {}, 1), (0, {"expires_in": 30}, 1)]
+    ("seconds", "options", "limit"), [(0, {}, 61), (1 / 64, {}, 33), (1 / 32, {}, 1), (0, {"expires_in": 30}, 1)]
 )
 def test_4_50_only_a_quick_task_that_could_wait_makes_it_prefetch(open_queue, monkeypatch, seconds, options, limit):
     """An idle worker would otherwise take a whole burst of slow tasks away from the others."""
@@ -137,7 +138,7 @@ def test_4_50_only_a_quick_task_that_could_wait_makes_it_prefetch(open_queue, mo
     queue = open_queue(principal="shop", clock=clock)
     queue.send_all(plain(6, **options))
     exchanges = count_exchanges(queue, monkeypatch)
-    Worker(queue, lambda payload: clock.advance(seconds), prefetch=20).run(drain=True)
+    Worker(queue, lambda payload: clock.advance(seconds), prefetch=60).run(drain=True)
     limits = [demand.limit for exchange in exchanges for demand in exchange.demands]
     assert (limits[0], max(limits)) == (1, limit)
 

@@ -162,25 +162,33 @@ def test_4_25_cached_rows_keep_their_values_unless_the_attempt_has_changed_them(
 
     shop.run(load.message())
     assert [(vars(row).get("order_id"), row in db()) for row in cache] == [
-        (None if change == "update" else 7, True),
+        (None if change in ("update", "flushed") else 7, True),
         (None if change else 7, True),
     ]
     assert shop.run(shop.app.task(lambda: cache[1].order_id, name="use").message()).result == 7
 
 
 @plain
-def test_4_25_a_cached_row_keeps_no_value_that_was_rolled_back(shop, db):
+@pytest.mark.parametrize("write", ["text", "bulk", "flush", "another table"])
+def test_4_25_a_cached_row_keeps_its_values_unless_its_table_was_written(shop, db, write):
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
     cache = []
 
     @shop.app.task(max_attempts=1)
     def move():
-        db.execute(sa.text("UPDATE points SET order_id = 8"))
+        if write == "bulk":
+            db.bulk_update_mappings(Point, [{"id": 1, "order_id": 8}])
+        elif write == "flush":
+            db.get(Point, 1).order_id = 8
+            db.flush()
+        else:
+            db.execute(sa.text("UPDATE points SET order_id = 8" if write == "text" else "DELETE FROM receipts"))
         cache.append(db.get(Point, 1))
         raise ConnectionError
 
     shop.run(move.message())
+    assert ("order_id" in vars(cache[0])) == (write == "another table")
     assert shop.run(shop.app.task(lambda: cache[0].order_id, name="use").message()).result == 7
 
 

@@ -233,6 +233,27 @@ def test_4_33_a_send_beside_another_sessions_changes_says_which_transaction_it_m
         assert (task.state, shop.points(), mails(shop.queue)) == ("done", [7], ["ada"])
 
 
+@plain
+def test_4_33_a_send_in_a_child_coroutine_is_refused_beside_its_parents_changes(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task()
+    def sign_up(session):
+        async def send():
+            mail.send("ada")
+
+        async def helper():
+            with Session(shop.engine) as own:
+                own.add(Point(order_id=7))
+                await asyncio.gather(send())
+                own.commit()
+
+        asyncio.run(helper())
+
+    (task,) = run(shop, sign_up.message())
+    assert (task.state, shop.points(), "function.on(that_session)" in task.reason) == ("failed", [], True)
+
+
 def test_4_33_a_send_is_not_refused_while_a_sibling_thread_writes(shop):
     mail = mail_of(shop.app)
     has_added, may_commit = threading.Event(), threading.Event()

@@ -64,6 +64,7 @@ class Account(Base):
     secret: Mapped[str] = mapped_column(Salted, default="")
     heir_id: Mapped[int | None] = mapped_column(sa.ForeignKey("accounts.id"))
     heir: Mapped["Account"] = relationship(remote_side="Account.id")
+    ancestors: Mapped[list["Account"]] = relationship(viewonly=True)
 
 
 def set_quick_seconds(monkeypatch, seconds):
@@ -680,24 +681,28 @@ def test_4_49_a_batch_runs_again_as_a_whole(bank):
 
 
 @pytest.mark.parametrize(
-    ("query", "runs"), [(None, 2), ("get", 2), ("select", 2), ("refresh", 1), ("get and refresh", 1), ("locked", 1)]
+    ("query", "runs"), [(None, 2), ("to one", 2), ("to many", 2), ("get", 1), ("select", 1), ("to many and get", 1)]
 )
-def test_4_49_an_object_is_still_checked_after_a_close_unless_the_function_asks_for_the_latest(bank, query, runs):
-    """A helper's query reloads the object, although the function has already used its earlier value."""
+def test_4_49_an_object_is_still_checked_after_a_close_unless_a_query_reads_it_afresh(bank, query, runs):
+    """Loading a relationship is no such query."""
+    with bank.engine.begin() as connection:
+        for number, heir in ((1, 3), (2, 1)):
+            connection.execute(sa.update(Account).filter_by(id=number).values(heir_id=heir))
 
     @bank.task()
     def reward(session):
         account = session.get_one(Account, 1)
-        points = account.points
         session.close()
         interfere(bank, points=5)
-        if query in ("get", "get and refresh", "locked"):
-            assert session.get_one(Account, 1, with_for_update=query == "locked" or None) is account
-        elif query == "select":
+        if query == "to one":
+            assert session.get_one(Account, 2).heir is account
+        if query in ("to many", "to many and get"):
+            assert session.get_one(Account, 3).ancestors == [account]
+        if query in ("get", "to many and get"):
+            assert session.get_one(Account, 1) is account
+        if query == "select":
             session.scalars(sa.select(Account)).all()
-        if query in ("refresh", "get and refresh"):
-            session.refresh(account)
-        account.points = (points if runs == 2 else account.points) + 10
+        account.points += 10
 
     assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("done", 15, runs)
 
