@@ -93,11 +93,11 @@ class Run:
         `rows` is None if any row may be affected.
         """
         statement = without_literals(statement)  # A long job would otherwise keep each one.
-        known = self._other_writes.setdefault(statement, set())
+        earlier_rows = self._other_writes.setdefault(statement, set())
         if rows is None:
             self._other_writes[statement] = None
-        elif known is not None:
-            known |= rows
+        elif earlier_rows is not None:
+            earlier_rows |= rows
 
     def has_set_elsewhere(self, column: sa.Column[Any], key: Key) -> bool:
         """Return whether the function itself may have set this column of this row on another connection."""

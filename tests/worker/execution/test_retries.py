@@ -113,10 +113,10 @@ def test_4_17_many_failures_in_a_row_neither_delay_nor_spare_an_attempt(shop, st
 @pytest.mark.parametrize("backoff", [None, 20, Backoff(1, 2, 600, jitter=True)])
 @pytest.mark.parametrize("expires_in", [5, 16, 70, 290])
 def test_3_5_exactly_the_last_attempt_before_a_deadline_says_so(shop, kind, backoff, expires_in):
-    said = []
-    app = app_of(kind, lambda claim: said.append(claim.is_last_attempt) or 1 / 0, backoff=backoff)
+    last_flags = []
+    app = app_of(kind, lambda claim: last_flags.append(claim.is_last_attempt) or 1 / 0, backoff=backoff)
     task = run_request(shop, app, shop.send("default", PAYLOAD, expires_in=expires_in).task_id)
-    assert (task.state, said) == ("failed", [False] * (task.attempts - 1) + [True])
+    assert (task.state, last_flags) == ("failed", [False] * (task.attempts - 1) + [True])
 
 
 @pytest.mark.parametrize(("error", "state"), [(Retry(2), "done"), (Retry(20), "failed"), (Retry(), "failed")])
@@ -140,21 +140,21 @@ def test_3_5_a_loop_of_your_own_is_told_too(shop, expires_in, is_last):
 
 def test_3_5_a_long_queue_backoff_does_not_end_a_function_with_a_short_one(open_queue):
     queue = open_queue(principal="shop", backoff=HOUR)
-    said = []
+    last_flags = []
     task_id = queue.send("default", PAYLOAD, expires_in=60).task_id
-    run_claimable(queue, app_of("function", lambda claim: said.append(claim.is_last_attempt) or 1 / 0, backoff=1))
-    assert (said, queue.task(task_id).state) == ([False], "pending")
+    run_claimable(queue, app_of("function", lambda claim: last_flags.append(claim.is_last_attempt) or 1 / 0, backoff=1))
+    assert (last_flags, queue.task(task_id).state) == ([False], "pending")
 
 
-@pytest.mark.parametrize(("expires_in", "said_last"), [(25, True), (60, False)])
-def test_3_5_after_a_step_the_backoff_of_a_first_attempt_counts(shop, expires_in, said_last):
+@pytest.mark.parametrize(("expires_in", "is_last"), [(25, True), (60, False)])
+def test_3_5_after_a_step_the_backoff_of_a_first_attempt_counts(shop, expires_in, is_last):
     app = App()
-    said = []
+    last_flags = []
 
     @app.task(steps=True, claim=True, backoff=Backoff(15, 4))
     def order(claim, task):
         task.once(lambda: 1 / (claim.attempt - 1))
-        said.append(claim.is_last_attempt)
+        last_flags.append(claim.is_last_attempt)
 
     run_request(shop, app, shop.send(order.using(expires_in=expires_in).message()).task_id)
-    assert said == [said_last]
+    assert last_flags == [is_last]
