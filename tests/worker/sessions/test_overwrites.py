@@ -831,3 +831,37 @@ def test_4_49_concurrent_transfers_are_all_counted_and_never_deadlock(bank, coun
         web.join()
     assert bank.failures == []
     assert stored(bank) == [2 * count + len(additions) * (number == 3) for number in range(1, 6)]
+
+
+@plain
+@pytest.mark.parametrize(("other_key", "runs", "total"), [((2, 1), 2, 15), ((1, 2), 1, 10)])
+def test_4_49_the_order_of_a_composite_key_tells_its_rows_apart(bank, other_key, runs, total):
+    class Ledger(DeclarativeBase):
+        pass
+
+    class Debt(Ledger):
+        __tablename__ = "debts"
+        debtor: Mapped[int] = mapped_column(primary_key=True)
+        creditor: Mapped[int] = mapped_column(primary_key=True)
+        cents: Mapped[int] = mapped_column(default=0)
+
+    def add(key, cents):
+        with bank.engine.begin() as connection:
+            change = sa.update(Debt).filter_by(creditor=key[1], debtor=key[0])
+            connection.execute(change.values(cents=Debt.cents + cents))
+
+    Ledger.metadata.create_all(bank.engine)
+    with bank.engine.begin() as connection:
+        connection.execute(sa.insert(Debt), [{"debtor": 1, "creditor": 2}, {"debtor": 2, "creditor": 1}])
+
+    @bank.task()
+    def lend(session):
+        debt = session.get_one(Debt, (1, 2))
+        interfere(bank)
+        add(other_key, 1)
+        if len(bank.runs) < runs:
+            contextvars.Context().run(add, (1, 2), 5)
+        debt.cents += 10
+        return debt.cents
+
+    assert (bank.run(lend.message()).result, len(bank.runs)) == (total, runs)
