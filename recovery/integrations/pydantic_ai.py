@@ -18,7 +18,6 @@ from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.workflows.input_changes import Snapshot
-from recovery.model.workflows.once_arguments import closure_hash_in, has_terms
 from recovery.model.workflows.stored_steps import KEEP_IF_SAME, StoredSteps
 from recovery.storage.log import warn_once
 
@@ -158,7 +157,7 @@ class _AgentRun:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
         start = _fingerprints(parts) | {"run_id": self.context.run_id, "at": self.began_at.isoformat()}
         stored = _stored_steps().peek(f"{self.name}: start")
-        self.accepts_other_inputs = stored is not None and closure_hash_in(stored.arguments) is None
+        self.accepts_other_inputs = stored is not None and not stored.hashes.is_binding
 
         async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
             return start
@@ -262,7 +261,7 @@ class _AgentRun:
         verdict = Verdict(output, output_context)
         stored = _stored_steps().peek(name)
         # Earlier releases ran an output function in each replay, and may have stored too little to skip it.
-        if output_context.has_function and (stored is None or has_terms(stored.arguments)):
+        if output_context.has_function and (stored is None or stored.hashes.is_binding or stored.hashes.is_kept):
             return await self._output_once(name, verdict, validate)
         await verdict.decide(validate)
         if _stored_steps().number_of(name) is not None:
