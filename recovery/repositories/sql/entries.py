@@ -40,6 +40,8 @@ WRAPPED_ERROR: Final = "wrapped_error"
 """The subject of an entry whose `reason` is the message of the error that a failure was raised from (clause 8.20)."""
 OUTCOME_UNKNOWN: Final = "outcome_unknown"
 """The subject of an entry that marks a call whose failed attempt may have taken effect (clause 11.36)."""
+DEADLINE: Final = "deadline"
+"""The subject of an entry whose `reason` says whether a task's deadline is the default, or was named (clause 11.38)."""
 BUDGET: Final = "budget"
 """The subject of an entry on a root task that resets the chain's task count.
 

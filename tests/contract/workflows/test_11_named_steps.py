@@ -265,7 +265,9 @@ def test_11_2_a_changed_question_can_be_asked_again_without_repeating_other_step
 @on_sqlite
 def test_11_4_a_step_that_asks_for_more_time_than_its_request_has(queue, caplog):
     for days, is_warned in ((6, False), (7, True), (14, True)):
-        task_id = started(queue, lambda _, task, days=days: task.ask("boss", "Go?", expires_in=days * 86_400))
+        task_id = started(
+            queue, lambda _, task, days=days: task.ask("boss", "Go?", expires_in=days * 86_400), expires_in="7d"
+        )
         assert ("more time" in str(queue.explain(task_id))) == is_warned
         assert ("more time" in caplog.text) == is_warned
 

@@ -164,7 +164,6 @@ def test_11_6_once_keeps_results_and_hides_errors(queue):
         (lambda task: task.ask("boss", "Well?", "yes"), "choices"),
         (lambda task: task.ask("firm", "Well?"), "own"),
         (lambda task: task.sleep(1e9), "seconds"),
-        (lambda task: task.sleep(7 * 86_400), "deadline"),
         (lambda task: task.once(task.call, "echo", {}), "call_all"),
     ],
 )

@@ -5,6 +5,8 @@ from functools import partial
 import pytest
 
 from recovery import App, Fenced, Message, WrongState
+from recovery.model.exchange import Action, Exchange, Update
+from recovery.model.workflows.new_steps import sleep_step
 from recovery.testing import run_claimable
 from tests.plugins.seeds import in_rounds
 from tests.plugins.steps import started
@@ -50,6 +52,26 @@ def test_11_4_the_last_two_calls_end_together(queue, other, rival, rounds):
         first, second = queue.claim_batch("w", 2, ["part"])
         rival.at_once(partial(queue.finish, first, 1), partial(other.finish, second, 2))
         assert queue.task(task_id).state == "pending"
+
+
+@in_rounds
+def test_11_38_two_workers_move_the_same_callers_in_opposite_orders(queue, other, rival, rounds):
+    """Each also ends a call, and so wakes a caller that the other moves."""
+    week = 7 * 86_400
+
+    def report(methods, sleeping, seconds, ending):
+        updates = [Update(sleeping, Action.SUSPEND, step=sleep_step(1, seconds)), Update(ending, Action.FINISH, "1")]
+        return [answer.state for answer in methods.runtime.exchange(Exchange("w", updates)).updated]
+
+    for _ in range(rounds):
+        task_id = started(queue, splits)
+        run_claimable(queue, lambda _, task: task.call_all([Message("leaf", {})] * 2), queues=["part"])
+        first, second, third, fourth = queue.claim_batch("w", 4, ["leaf"])
+        assert rival.at_once(
+            partial(report, queue, first, week, fourth), partial(report, other, third, 2 * week, second)
+        ) == (["pending", "done"], ["pending", "done"])
+        deadlines = [queue.task(each).deadline for each in (queue.task(first.task_id).caller, task_id)]
+        assert deadlines == [1000 + 2 * week, 1000 + 3 * week]
 
 
 @in_rounds
