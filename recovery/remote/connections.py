@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 from contextlib import suppress
+from http.client import HTTPResponse
 from ipaddress import ip_address
 from typing import Any, Final
 from urllib.parse import unquote
@@ -88,10 +89,11 @@ class Connections:
         self._pools = self._new_pools()
 
 
-def retry_after_seconds(response: urllib3.BaseHTTPResponse) -> float:
+def retry_after_seconds(response: urllib3.BaseHTTPResponse | HTTPResponse) -> float:
     """Return the seconds in a response's Retry-After header, capped at 6 hours, or 0 if it is missing or invalid."""
     try:
-        return float(min(urllib3.Retry().get_retry_after(response) or 0, RETRY_AFTER_SECONDS_MAX))
+        seconds = urllib3.Retry().parse_retry_after(response.headers.get("Retry-After", "0"))
+        return float(min(seconds, RETRY_AFTER_SECONDS_MAX))
     except (InvalidHeader, ValueError, OverflowError):
         return 0.0
 

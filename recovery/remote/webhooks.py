@@ -28,6 +28,23 @@ REMEDIES: Final = {
 }
 
 
+class Signer:
+    """Signs with each of the secrets in a text, which are separated by spaces. Raises InvalidEnvelope."""
+
+    def __init__(self, secret: str) -> None:
+        secrets = [checked_secret(part, is_standard=True) for part in str(secret).split() or [""]]
+        self._signers = list(map(standardwebhooks.Webhook, secrets))
+
+    def headers(self, webhook_id: str, data: bytes) -> dict[str, str]:
+        """Return the headers of a Standard Webhook that is sent now."""
+        now = datetime.now(UTC)
+        return {
+            "webhook-id": webhook_id,
+            "webhook-timestamp": str(int(now.timestamp())),
+            "webhook-signature": " ".join(signer.sign(webhook_id, now, data) for signer in self._signers),
+        }
+
+
 class WebhookReceiver:
     """Posts each reply to an `https://` URL as a Standard Webhook. Pass it to `dispatch_once` or a `Dispatcher`.
 
@@ -39,10 +56,9 @@ class WebhookReceiver:
     def __init__(self, url: str, secret: str, *, timeout_seconds: Duration = 30.0) -> None:
         address = _checked_address(url)
         try:
-            secrets = [checked_secret(part, is_standard=True) for part in str(secret).split() or [""]]
+            self._signer = Signer(secret)
         except InvalidEnvelope as error:
             raise Misconfigured(str(error)) from None
-        self._signers = list(map(standardwebhooks.Webhook, secrets))
         self._timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.001, 3_600.0, Misconfigured)
         self._headers = {"Content-Type": "application/json", "Connection": "close"} | urllib3.make_headers(
             user_agent="recovery", basic_auth=unquote(address.auth or "", "latin-1")
@@ -57,12 +73,7 @@ class WebhookReceiver:
         Raises an error unless the response status is 2xx. See clause 14.10 of the contract.
         """
         data = payload.encode()
-        now = datetime.now(UTC)
-        headers = self._headers | {
-            "webhook-id": reply_id,
-            "webhook-timestamp": str(int(now.timestamp())),
-            "webhook-signature": " ".join(signer.sign(reply_id, now, payload) for signer in self._signers),
-        }
+        headers = self._headers | self._signer.headers(reply_id, data)
         try:
             answer = self._connections.request("POST", self._path, data, headers, self._timeout_seconds, reads=False)
         except HTTPError as error:

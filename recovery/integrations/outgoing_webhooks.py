@@ -1,0 +1,227 @@
+"""Posts webhooks to URLs that an application's users have entered (clauses 14.22 to 14.25)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import ssl
+import threading
+import time
+from collections.abc import Mapping
+from concurrent import futures
+from contextlib import suppress
+from dataclasses import dataclass, field
+from http.client import InvalidURL
+from typing import Any, Final
+from urllib.parse import unquote
+from uuid import UUID
+
+import urllib3
+from urllib3.util import Url, parse_url
+from urllib3.util.ssl_match_hostname import CertificateError
+
+from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.handlers import Later, Permanent, Retry, current_claim
+from recovery.model.access.signing import new_secret
+from recovery.model.logs import storable_end
+from recovery.model.messages import Duration
+from recovery.model.validation import checked_id, checked_seconds
+from recovery.remote.connections import tunnel_status
+from recovery.remote.single_post import PORTS, NoPublicAddress, SinglePost
+from recovery.remote.webhooks import Signer
+
+__all__ = ["WebhookAttempt", "new_secret", "post_webhook", "post_webhook_async"]
+
+PATIENCE_SECONDS: Final = 86_400.0
+"""For how long after a task was sent a 429 response uses no attempt."""
+INVALID_URL: Final = "The URL is invalid. It must have the form https://HOST/PATH."
+HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+HEADER_VALUE: Final = re.compile(r"[\t -~]*")
+
+
+@dataclass(frozen=True, slots=True)
+class WebhookAttempt:
+    """What happened to one request of `post_webhook`.
+
+    - `status`: the status of the response, or None if there was none.
+    - `seconds`: how long the call took.
+    - `body`: the first 1,024 bytes of the response, as text that a database can store.
+    - `error`: why the webhook was not delivered, or None if it was. It has no more of the URL than its host and port.
+    - `is_permanent`: True after a 410 response, and for a URL that is invalid or not allowed.
+    - `retry_after_seconds`: the wait that the response asked for, up to 6 hours, or 0.
+    """
+
+    status: int | None
+    seconds: float
+    body: str = field(default="", repr=False)
+    error: str | None = None
+    is_permanent: bool = False
+    retry_after_seconds: float = 0.0
+
+    def ending(self, *, whole_tenant: bool = False) -> Retry | Later | Permanent | None:
+        """Return what the task function should return: None after a delivery, or else the way in which it has failed.
+
+        A 429 response with `Retry-After` gives `Later`, with `whole_tenant`, until the task is a day old.
+        """
+        if self.error is None:
+            return None
+        if self.is_permanent:
+            return Permanent(self.error)
+        claim = current_claim()
+        has_patience = claim is None or claim.available_at - claim.received_at < PATIENCE_SECONDS
+        if self.status == 429 and self.retry_after_seconds and has_patience:
+            return Later(self.retry_after_seconds, self.error, whole_tenant=whole_tenant)
+        return Retry(why=self.error)
+
+
+def post_webhook(
+    url: str,
+    body: Any,
+    *,
+    webhook_id: str | int | UUID | None = None,
+    secret: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    timeout_seconds: Duration = 15.0,
+    allow_private: bool = False,
+    proxy: str | None = None,
+) -> WebhookAttempt:
+    """Post one webhook, and return what happened. Nothing about the URL or its server makes this raise.
+
+    `body` is sent as it is if it is text or bytes, and otherwise as JSON. It is signed as a Standard Webhook with
+    `secret`, or with several secrets that are separated by spaces. `webhook_id` must be the same in each attempt. For
+    a format of your own, pass `headers` instead of both. Raises InvalidEnvelope if one of these four is invalid.
+
+    Only public addresses are contacted, unless you pass `allow_private=True`, and no redirect is followed. If you name
+    an `http://` `proxy`, that proxy must check the addresses. `timeout_seconds` limits the whole call.
+    """
+    call = _WebhookCall(url, timeout_seconds, proxy, allow_private=allow_private)
+    try:
+        call.start(*_request(body, webhook_id, secret, headers))
+        futures.wait([call.failure], call.timeout_seconds)
+        return call.attempt()
+    finally:
+        call.abort()
+
+
+async def post_webhook_async(
+    url: str,
+    body: Any,
+    *,
+    webhook_id: str | int | UUID | None = None,
+    secret: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    timeout_seconds: Duration = 15.0,
+    allow_private: bool = False,
+    proxy: str | None = None,
+) -> WebhookAttempt:
+    """Like `post_webhook`, as a coroutine. Each call has a thread of its own. Cancelling it shuts the connection."""
+    call = _WebhookCall(url, timeout_seconds, proxy, allow_private=allow_private)
+    try:
+        call.start(*_request(body, webhook_id, secret, headers))
+        await asyncio.wait([asyncio.wrap_future(call.failure)], timeout=call.timeout_seconds)
+        return call.attempt()
+    finally:
+        call.abort()
+
+
+class _WebhookCall:
+    """Runs a request in its own thread, because nothing can interrupt the resolver, and describes what happened."""
+
+    def __init__(self, url: str, timeout_seconds: Duration, proxy: str | None, *, allow_private: bool) -> None:
+        self.timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.001, 3_600.0, Misconfigured)
+        if type(allow_private) is not bool:  # The text "false" from an environment variable would allow them.
+            raise Misconfigured("allow_private must be True or False.")
+        proxy_url = None if proxy is None else _parsed_url(proxy)
+        if proxy is not None and (proxy_url is None or proxy_url.scheme != "http"):
+            raise Misconfigured("proxy must have the form http://HOST:PORT.")
+        self.failure: futures.Future[Exception | None] = futures.Future()
+        """Gets the request's exception, or None, when the request has ended."""
+        self._began_at = time.monotonic()
+        self._url = _parsed_url(url) or Url()
+        self._post = SinglePost(self._url, proxy_url, self.timeout_seconds, allow_private=allow_private)
+        self.abort = self._post.abort
+
+    def start(self, data: bytes, headers: dict[str, str]) -> None:
+        if self._url.host is None:
+            self.failure.set_result(InvalidURL())
+            return
+        login = urllib3.make_headers(basic_auth=unquote(self._url.auth or "", "latin-1"))
+        arguments = (data, login | headers)
+        threading.Thread(target=self._send, args=arguments, name="recovery-webhook", daemon=True).start()
+
+    def _send(self, data: bytes, headers: dict[str, str]) -> None:
+        try:
+            self._post.send(data, headers)
+        except Exception as error:  # noqa: BLE001 - the server decides what goes wrong
+            self.failure.set_result(error)
+        else:
+            self.failure.set_result(None)
+
+    def attempt(self) -> WebhookAttempt:
+        """Return what has happened so far. A status counts even if the rest of its response is missing."""
+        failure = self.failure.result() if self.failure.done() else TimeoutError()
+        seconds = time.monotonic() - self._began_at
+        if (status := self._post.status) is None:
+            is_permanent = isinstance(failure, InvalidURL | NoPublicAddress)
+            return WebhookAttempt(None, seconds, error=self._describe(failure), is_permanent=is_permanent)
+        error = None
+        if not 200 <= status < 300:
+            remedy = " Redirects are not followed." if 300 <= status < 400 else ""
+            error = f"{self._url.netloc} has answered with status {status}.{remedy}"
+        body = storable_end(self._post.body.decode(errors="replace"))
+        return WebhookAttempt(status, seconds, body, error, status == 410, self._post.retry_after_seconds)
+
+    def _describe(self, failure: Exception | None) -> str:
+        """Say why there is no response. An exception's own message could quote the request or the server."""
+        name = self._url.netloc
+        match failure:
+            case InvalidURL():
+                return INVALID_URL
+            case NoPublicAddress():
+                return f"{name} is not allowed, because it has no public address."
+            case TimeoutError():
+                return f"{name} has not answered within {self.timeout_seconds:g} seconds."
+            case ssl.SSLCertVerificationError() | CertificateError():
+                return f"The certificate of {name} is not trusted."
+            case OSError(strerror=str(reason)):
+                return f"The connection to {name} has failed ({reason})."
+            case OSError() if status := tunnel_status(failure):
+                return f"{name} cannot be reached (the proxy has answered with status {status})."
+        return f"The connection to {name} has ended without an answer ({type(failure).__name__})."
+
+
+def _parsed_url(text: object) -> Url | None:
+    """Return None for anything but an HTTP URL with a host that a resolver could look up."""
+    with suppress(ValueError):
+        url = parse_url(str(text).strip())
+        if url.scheme in PORTS and url.port != 0 and url.host and url.host.encode("idna"):
+            return url
+    return None
+
+
+def _request(
+    body: Any, webhook_id: object, secret: str | None, headers: Mapping[str, str] | None
+) -> tuple[bytes, dict[str, str]]:
+    """Return the data and the headers of a request. The names of the headers are in lower case."""
+    try:
+        text = body if isinstance(body, str | bytes) else json.dumps(body, separators=(",", ":"), allow_nan=False)
+        data = text.encode() if isinstance(text, str) else text
+    except (TypeError, ValueError):
+        raise InvalidEnvelope("body must be text, bytes, or a value that JSON can hold.", field="body") from None
+    pairs = [*(headers or {}).items()]
+    if webhook_id is not None or secret is not None or not pairs:
+        if webhook_id is None or secret is None:
+            raise InvalidEnvelope(
+                "Pass both secret and webhook_id, such as the event's id. For your own format, pass only headers.",
+                field="secret" if secret is None else "webhook_id",
+            )
+        webhook_id = checked_id(str(webhook_id) if type(webhook_id) is int else webhook_id, "webhook_id")
+        pairs += Signer(secret).headers(webhook_id, data).items()
+    for name, value in pairs:
+        if not (isinstance(value, str) and HEADER_NAME.fullmatch(name) and HEADER_VALUE.fullmatch(value)):
+            raise InvalidEnvelope(
+                "webhook_id and headers must be printable ASCII text, without line breaks.", field="headers"
+            )
+    defaults = {"content-type": "application/json", "user-agent": "recovery", "connection": "close"}
+    return data, defaults | {name.lower(): value for name, value in pairs}

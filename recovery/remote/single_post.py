@@ -1,0 +1,148 @@
+"""One HTTP POST to a URL that nobody has vetted: it reaches only public addresses, and can be aborted at any point."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import socket
+import ssl
+import threading
+import time
+from contextlib import closing, suppress
+from functools import lru_cache
+from ipaddress import IPv4Address, ip_address, ip_network
+from typing import Final
+from urllib.parse import unquote
+
+import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.util import Url
+from urllib3.util.ssl_ import create_urllib3_context
+
+from recovery.remote.connections import retry_after_seconds
+
+BODY_BYTES_MAX: Final = 1_024
+PORTS: Final = {"http": 80, "https": 443}
+GLOBAL_UNICAST: Final = ip_network("2000::/3")
+NAT64: Final = ip_network("64:ff9b::/96")
+NOT_PUBLIC: Final = (
+    ip_network("168.63.129.16/32"),  # Azure's services for a virtual machine
+    ip_network("192.0.0.0/24"),  # protocol assignments
+    ip_network("192.88.99.0/24"),  # 6to4 relays
+    ip_network("2001::/23"),  # protocol assignments, including Teredo
+    ip_network("2002::/16"),  # 6to4
+    ip_network("3fff::/20"),  # documentation
+)
+"""Networks that `is_global` accepts in at least one supported version of Python."""
+
+
+class NoPublicAddress(Exception):
+    """None of a host's addresses is public."""
+
+
+def is_public(text: str) -> bool:
+    """Return whether an IP address belongs to one host on the public internet."""
+    address = ip_address(text)
+    if address in NAT64:  # A network without IPv4 reaches every IPv4 host this way.
+        address = IPv4Address(address.packed[-4:])
+    if address.version == 6 and address not in GLOBAL_UNICAST:
+        return False
+    return address.is_global and not address.is_multicast and not any(address in each for each in NOT_PUBLIC)
+
+
+class SinglePost:
+    """One thread calls `send`, which writes the fields. Another may read them, and call `abort`."""
+
+    status: int | None = None
+    retry_after_seconds = 0.0
+    body = b""
+    """The start of the response's body."""
+
+    def __init__(self, url: Url, proxy: Url | None, timeout_seconds: float, *, allow_private: bool) -> None:
+        self._url = url
+        self._proxy = proxy
+        self._allows_private = allow_private or proxy is not None
+        self._timeout_seconds = timeout_seconds
+        self._ends_at = time.monotonic() + timeout_seconds
+        self._lock = threading.Lock()
+        self._is_aborted = False
+        self._handle: socket.socket | None = None
+        """A duplicate of the socket, because TLS takes over the original. Guarded by `_lock`, like `_is_aborted`."""
+
+    def send(self, data: bytes, headers: dict[str, str]) -> None:
+        """Send the request, and read the start of the response. An error's message may quote either of them."""
+        host, port = _host_and_port(self._proxy or self._url)
+        connection = HTTPConnection(host, port, timeout=self._timeout_seconds)
+        if self._url.scheme == "https":
+            context = _tls_context(os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"))
+            connection = HTTPSConnection(host, port, timeout=self._timeout_seconds, ssl_context=context)
+        connection._new_conn = self._connect  # type: ignore[method-assign]
+        target = self._url.request_uri
+        if self._proxy is not None:
+            login = urllib3.make_headers(proxy_basic_auth=unquote(self._proxy.auth or "", "latin-1"))
+            if self._url.scheme == "https":
+                connection.set_tunnel(*_host_and_port(self._url), headers=login)
+            else:
+                target = f"http://{self._url.netloc}{target}"
+                headers = headers | login
+        with closing(connection):
+            connection.connect()
+            if self._handle is None:  # Send nothing if a later urllib3 has connected without the check.
+                raise NotImplementedError
+            connection.request("POST", target, data, headers)
+            # urllib3's own method logs the URL's path if a header is malformed, and its pools log every path.
+            with http.client.HTTPConnection.getresponse(connection) as response:
+                self.retry_after_seconds = retry_after_seconds(response)
+                self.status = response.status
+                while part := response.read1(BODY_BYTES_MAX - len(self.body)):
+                    self.body += part
+                    if len(self.body) == BODY_BYTES_MAX:
+                        break
+
+    def abort(self) -> None:
+        """Shut the connection, or keep it from being used if it is not yet made. Always call this in the end."""
+        with self._lock:
+            self._is_aborted = True
+            if self._handle is not None:
+                with closing(self._handle), suppress(OSError):
+                    self._handle.shutdown(socket.SHUT_RDWR)
+
+    def _connect(self) -> socket.socket:
+        """Resolve the host once, and connect to the first of its allowed addresses that answers."""
+        targets = socket.getaddrinfo(*_host_and_port(self._proxy or self._url), type=socket.SOCK_STREAM)
+        targets = [target for target in targets if self._allows_private or is_public(str(target[4][0]))]
+        failure: Exception = NoPublicAddress()
+        for index, (family, kind, protocol, _, address) in enumerate(targets):
+            # A silent address must leave time for the others.
+            seconds = (self._ends_at - time.monotonic()) / (len(targets) - index)
+            if seconds <= 0 or self._is_aborted:
+                raise TimeoutError
+            try:
+                with socket.socket(family, kind, protocol) as handle:
+                    handle.settimeout(seconds)
+                    handle.connect(address)
+                    handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    handle.settimeout(self._timeout_seconds)
+                    return self._share(handle)
+            except OSError as error:
+                failure = error
+        raise failure
+
+    def _share(self, connected: socket.socket) -> socket.socket:
+        with self._lock:
+            if self._is_aborted:
+                raise TimeoutError
+            self._handle = connected.dup()
+            return connected.dup()
+
+
+def _host_and_port(url: Url) -> tuple[str, int]:
+    return str(url.host).strip("[]"), url.port or PORTS[str(url.scheme)]
+
+
+@lru_cache(maxsize=1)
+def _tls_context(*_certificate_paths: str | None) -> ssl.SSLContext:
+    """Return a context that checks certificates. It is cached, because loading the authorities is slow."""
+    context = create_urllib3_context()
+    context.load_default_certs()
+    return context
