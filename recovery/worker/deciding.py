@@ -123,6 +123,8 @@ class Decider:
         claim = attempt.claim
         backoff = attempt.callee.backoff
         replay = attempt.steps.replay
+        if (committed := attempt.take_committed_failure()) is not None:  # Nothing that came later can change it.
+            return committed
         if attempt.session.lost_reason is not None:
             return endings.refused_in_session(claim, attempt.session.lost_reason), None
         if attempt.interrupts.has_taken_effect() and attempt.interruption is not None:
@@ -163,6 +165,8 @@ class Decider:
             return endings.next_chunk(attempt.claim, changes, details, result.delay_seconds)
         if attempt.callee.batch is not None:
             result = values_of(attempt, result)
+        if isinstance(result, handlers.RETURNABLE):
+            return self._of_error(attempt, result)
         return endings.of_result(attempt.claim, result, self._settings, attempt.callee.handler)
 
     def _of_part(self, member: Attempt, part: Any) -> Ending:

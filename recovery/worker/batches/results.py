@@ -33,6 +33,8 @@ def values_of(call: Attempt, result: Any) -> list[Any] | None:
         return _in_order(call, result)
     if not isinstance(result, list):
         hint = ", so call its tolist()" if hasattr(result, "tolist") else ""
+        if isinstance(result, BaseException):
+            hint = ", so raise that instead. A session with batch= cannot be committed with a failure"
         raise _wrong_result(call, f"an object of type {type(result).__name__}{hint}")
     if call.item_count not in (None, len(result)):
         raise _wrong_result(call, f"a list of {len(result)} for a list of {call.item_count}")

@@ -94,11 +94,11 @@ class Failures:
             return None
         for variable, value in (variables or {}).items():  # For example, Sentry keeps its scope in a context variable.
             variable.set(value)
-        if ending.update is None:
-            return None
-        # It is still unknown whether the session's commit succeeded.
+        # Only the answer to the session's commit, or to the outcome, tells whether the attempt has failed.
         if attempt.session.has_sent_commit:
             self._in_doubt[attempt] = error
+            return None
+        if ending.update is None:
             return None
         is_final = self._decide_if_final(attempt, ending.update)
         if not is_final and ending.update.action is not Action.FAIL and not ending.names_time:

@@ -249,7 +249,7 @@ class Occupancy:
             elif ending.update.then or ending.kind is not Kind.DONE or attempt.claim.message_id.startswith(CALL_PREFIX):
                 run.expect_work()
             # Any ending can unblock a task with the same key, and a draining worker might exit before it is notified.
-            if self._drain or ending.kind is Kind.CHUNK:
+            if self._drain or ending.kind is Kind.CHUNK or ending.committed_update is not None:
                 run.expect_work()
         if settled:
             answers = [Updated(LOST, attempt.claim.fence, reason=outcomes[attempt].error) for attempt in settled]

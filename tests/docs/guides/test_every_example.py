@@ -12,6 +12,7 @@ LEFT_OUT = {
     ("migrate", "def upgrade"): "is a migration",
     ("repositories", "# async_shop.py"): "takes one task through its states, and has no loop",
     ("repositories", "# refund.py"): "stores one receipt, and has no tasks",
+    ("sqlalchemy", "ChargeAttempt"): "needs a bank; test_customer_webhooks_page.py runs the same pattern under kills",
     ("sqlalchemy", "sslmode="): "only sets a URL",
     ("handlers", "from jobs import export"): "only sends two tasks; their function has a run",
     ("limits", "--rate 1/hour"): "shows the message about one waiting task",
