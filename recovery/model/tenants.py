@@ -27,6 +27,15 @@ class WholeQueue(Enum):
 WHOLE_QUEUE: Final = WholeQueue.WHOLE_QUEUE
 
 
+class Omitted(Enum):
+    """Marks that `cancel` was called without a tenant, for the same reason."""
+
+    OMITTED = "omitted"
+
+
+OMITTED: Final = Omitted.OMITTED
+
+
 def checked_tenant(value: object, field: str) -> str:
     """Validate a tenant, and return it as text. Raises InvalidEnvelope."""
     is_number = type(value) is int and abs(value) < 10**KEY_BYTES_MAX

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextvars import copy_context
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated, Any, Final, TypeAlias
 
 from starlette.responses import Response
@@ -17,6 +20,7 @@ from recovery.http.fields import (
     checked_by,
     flag_in_query,
     in_path,
+    list_field,
 )
 from recovery.http.inputs import (
     OPTIONAL_DURATION,
@@ -36,15 +40,18 @@ from recovery.http.schemas import (
     schema_of,
 )
 from recovery.http.service import actor, check_may_send
+from recovery.model.inputs.new_messages import RunningTask, running_task
 from recovery.model.messages import (
     NO_RESULT,
     Resolved,
     Task,
 )
+from recovery.model.tenants import OMITTED
 from recovery.model.validation import checked_text
 
 routes: Final = Routes()
 Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, recorded in the history.")]
+NAME: Final = checked_by(KEY, checked_text)
 WARNINGS: Final = {"warnings": described(list_of(STRING), "What the retry may repeat or leave out.")}
 RETRIED: Final = object_of({"task": described(STRING, "The id of the retry."), "duplicate": BOOLEAN}, WARNINGS)
 EXPIRES_IN: Final = Field(OPTIONS["expires_in"] | OPTIONAL_DURATION).described(
@@ -73,14 +80,29 @@ def cancel(
 
 
 @routes.add("POST", "/queues/{queue}/cancel", {200: ("Whether any task was open.", object_of({"cancelled": BOOLEAN}))})
-def cancel_by_key(
+def cancel_in_queue(
     context: Context,
     queue: Annotated[str, in_path("queue", "The name of the queue.", lambda name, *_: name)],
-    key: Annotated[str, checked_by(KEY, checked_text).described("The key that the tasks were sent with.").required()],
+    key: Annotated[str | None, NAME.described("The key that the tasks were sent with.")] = None,
+    tenant: Annotated[str | None, NAME.described("Instead of `key`: the tenant of the tasks.")] = None,
+    spare: Annotated[Sequence[str], list_field(NAME).described("With `tenant`: the ids of tasks to leave open.")] = (),
     why: Why = None,
 ) -> Response:
-    """Cancel your own open tasks that have a key."""
-    return JsonResponse({"cancelled": context.queue.cancel(queue=queue, key=key, by=actor(context.access), why=why)})
+    """Cancel your own open tasks that have a key or a tenant. An operator cancels a tenant's tasks of all senders."""
+    variables = copy_context()
+    variables.run(running_task.set, _CancellingTask(spare))
+    cancel = partial(context.queue.cancel, queue=queue, key=key, tenant=OMITTED if tenant is None else tenant)
+    return JsonResponse({"cancelled": variables.run(cancel, by=actor(context.access), why=why)})
+
+
+class _CancellingTask(RunningTask):
+    """Stands for the task on a remote worker that has made the request."""
+
+    def __init__(self, task_ids: Sequence[str]) -> None:
+        self._task_ids = task_ids
+
+    def task_ids(self) -> Sequence[str]:
+        return self._task_ids
 
 
 @routes.add("POST", "/tasks/{task}/retry", {202: ("A new task.", RETRIED), 200: ("A retry is already open.", RETRIED)})

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import fields, replace
+from itertools import filterfalse
 from operator import attrgetter
 from typing import Final
 
@@ -33,15 +35,11 @@ class RepeatedSends:
         self._sent.append((content, message))
         return message
 
-    def forget(self, task_id: str | None, queue: str | None, key: str | None) -> None:
-        """Forget the messages that a cancel with these arguments has ended, so that an equal one is sent anew."""
-
-        def stands(message: NewMessage) -> bool:
-            return task_id not in (message.task_id, message.message_id) and (queue, key) != (message.queue, message.key)
-
-        self._sent = [(content, message) for content, message in self._sent if stands(message)]
+    def forget(self, is_cancelled: Callable[[NewMessage], bool]) -> None:
+        """Forget the messages that a cancel has ended, so that an equal one is sent anew."""
+        self._sent = [(content, message) for content, message in self._sent if not is_cancelled(message)]
         for content, messages in list(self._unmatched.items()):
-            self._unmatched[content] = deque(filter(stands, messages))
+            self._unmatched[content] = deque(filterfalse(is_cancelled, messages))
 
     def notice_split(self) -> None:
         """Record that the call has failed, so that its parts will send its messages again."""

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import time
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -10,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from recovery import App, Message, TaskRepository
+from recovery import App, Fenced, Message, TaskRepository
 from recovery.testing import run_claimable
 from recovery.worker import EmbeddedWorker
 from tests.plugins.databases import only_postgresql
@@ -18,9 +19,11 @@ from tests.plugins.races import PATIENCE_SECONDS
 from tests.plugins.seeds import in_rounds
 from tests.plugins.steps import started
 
+NAMES = {"key": "k", "tenant": "t"}
 WAYS = {
     "id": lambda tasks, task_id: tasks.cancel(task_id),
     "key": lambda tasks, task_id: tasks.cancel(queue="request", key="k"),
+    "tenant": lambda tasks, task_id: tasks.cancel(queue="request", tenant="t"),
     "chain": lambda tasks, task_id: tasks.cancel(task_id, chain=True),
 }
 each_way = pytest.mark.parametrize("way", WAYS)
@@ -56,7 +59,7 @@ def finish_during(call, claim, queue, engine, rival):
 @each_way
 @pytest.mark.parametrize("shape", ["flat", "nested", "retried"])
 def test_11_9_a_cancel_in_a_transaction_meets_the_finish_of_a_call(queue, engine, rival, cancel, way, shape):
-    task_id = started(queue, fan_out("branch" if shape == "nested" else "part"), key="k")
+    task_id = started(queue, fan_out("branch" if shape == "nested" else "part"), **NAMES)
     run_claimable(queue, fan_out("part"), queues=["branch"])
     if shape == "retried":
         queue.cancel(task_id)
@@ -70,7 +73,7 @@ def test_11_9_a_cancel_in_a_transaction_meets_the_finish_of_a_call(queue, engine
 @each_way
 def test_11_9_a_call_is_added_while_the_cancel_waits(queue, engine, rival, cancel, way):
     """The new calls are found, and one that is just ending causes no deadlock either."""
-    task_id = started(queue, lambda payload, task: task.call_all([Message("branch", {}), Message("part", {})]), key="k")
+    task_id = started(queue, lambda payload, task: task.call_all([Message("branch", {}), Message("part", {})]), **NAMES)
     first = queue.claim("w", ["part"])
     with engine.begin() as slow_worker, engine.connect() as worker:
         queue.on(slow_worker).renew(first)
@@ -89,7 +92,7 @@ def test_11_9_a_call_is_added_while_the_cancel_waits(queue, engine, rival, cance
 @only_postgresql
 @each_way
 def test_11_9_writes_beside_an_async_cancel_survive_an_added_call(queue, engine, rival, way):
-    task_id = started(queue, lambda payload, task: task.call_all([Message("branch", {}), Message("part", {})]), key="k")
+    task_id = started(queue, lambda payload, task: task.call_all([Message("branch", {}), Message("part", {})]), **NAMES)
 
     async def cancel_beside_writes():
         async def write():
@@ -152,3 +155,15 @@ def test_11_9_a_busy_fan_out_is_cancelled_whole(open_queue, database_url, cancel
             assert cancel(task_id) is True
             assert queue.count_tasks(state="open") == 0
     sessions.kw["bind"].dispose()
+
+
+@in_rounds
+def test_5_16_a_cancel_by_tenant_meets_the_finish_of_a_keys_holder(queue, rival, cancel, rounds):
+    def finish(claim):
+        with suppress(Fenced):
+            queue.finish(claim, 1)
+
+    for _ in range(rounds):
+        queue.send_all([Message("request", {}, **NAMES)] * 3)
+        rival.at_once(partial(finish, queue.claim("w", ["request"])), partial(cancel, None, "tenant"))
+        assert queue.count_tasks(state="open") == 0

@@ -19,7 +19,8 @@ ENDINGS = {"Retry": lambda: Retry(why="down"), "Later": lambda: Later(30, "busy"
 
 def seen(shop, task):
     """Return all that an operator and the hooks can see of a task's last attempt."""
-    history = [(entry.to_state, entry.reason) for entry in shop.queue.explain(task.task_id).timeline]
+    timeline = shop.queue.explain(task.task_id).timeline
+    history = [(entry.to_state, str(entry.reason).partition(" (at test_")[0]) for entry in timeline]
     outcomes = [(each.kind, each.state, each.attempt, each.cost_usd, each.discarded_count) for each in shop.outcomes]
     log = shop.queue.logs(task.task_id).progress
     failures, shop.failures[:] = shop.failures[:], []

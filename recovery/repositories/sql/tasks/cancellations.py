@@ -1,9 +1,9 @@
-"""Cancel a task, the tasks with a key, the open child tasks of a workflow, or all descendants of a task."""
+"""Cancel a task, the tasks with a key or a tenant, the open child tasks of a workflow, or a task's descendants."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import sqlalchemy as sa
 
@@ -20,6 +20,7 @@ from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.callers.async_sessions import noting_other_tasks
+from recovery.storage.schema import in_state, is_parked, is_running
 
 CALLERS_MAX: Final = 100
 """The maximum number of callers whose calls are cancelled in one transaction."""
@@ -35,6 +36,15 @@ class DescendantRow(NumberedRow):
     task_id: str
     message_id: str
     ended_at: float | None
+
+
+class TenantTasks(NamedTuple):
+    """The tasks of a tenant that `by` may cancel, apart from those with `spared_ids` and their workflows."""
+
+    queue: str
+    tenant: str
+    by: Actor
+    spared_ids: Sequence[str]
 
 
 class _CallsNotLocked(Exception):
@@ -162,6 +172,49 @@ class CancellationSql(Sql):
             rows = self.callers.lock_open(self.execute(numbers.where(is_own)).scalars().all())
             cancelled += self.endings.cancel_rows(rows, name, why)
         return cancelled
+
+    def cancel_tenant(self, wanted: TenantTasks, why: str | None) -> list[TaskRow]:
+        """Cancel a tenant's open tasks in a queue. Return their rows as they were before."""
+        by = wanted.by
+        name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
+        found = self._open_of_tenant(wanted)
+        blocked = [row for row in found if row.state == states.BLOCKED]
+        # A holder must be locked before its key, and a key before the tasks that wait for it.
+        rows = self.callers.lock_open([row.number for row in found if row.state != states.BLOCKED])
+        if names := {key_name(wanted.queue, row.key) for row in found if row.key is not None}:
+            KeySql(self.unit).lock(names)
+        rows += self.callers.lock_open([row.number for row in blocked])
+        cancelled = self.endings.cancel_rows(rows, name, why)
+        self.endings.end_stopping_workflows({row.caller for row in cancelled if row.caller is not None})
+        return cancelled
+
+    def suspended_of_tenant(self, wanted: TenantTasks) -> list[int]:
+        """Return the numbers of the waiting workflows that `cancel_tenant` would cancel. Lock nothing."""
+        return [row.number for row in self._open_of_tenant(wanted) if row.state == states.SUSPENDED]
+
+    def _open_of_tenant(self, wanted: TenantTasks) -> list[sa.Row[Any]]:
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        query = sa.select(tasks.c.number, tasks.c.state, tasks.c.key)
+        query = query.where(tasks.c.queue == wanted.queue, tasks.c.tenant == wanted.tenant)
+        if isinstance(wanted.by, AuthContext) and wanted.by.principal not in self.settings.operators:
+            sender = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery()
+            query = query.where(sender == self.lookups.own_name(wanted.by))
+        # Each part has a partial index, so no ended task is read.
+        parts = map(query.where, (in_state(tasks, states.PENDING), is_running(tasks), is_parked(tasks)))
+        spared = self._with_workflows(wanted.spared_ids)
+        return [row for row in self.execute(sa.union_all(*parts)) if row.number not in spared]
+
+    def _with_workflows(self, task_ids: Sequence[str]) -> set[int]:
+        """Return the numbers of these tasks, and of the workflows above them, whose cancel would reach them too."""
+        tasks = self.tables.tasks
+        rows = self.lookups.stored_batch(task_ids, excerpts=True).values() if task_ids else ()
+        numbers = {row.number for row in rows}
+        callers = {row.caller for row in rows}
+        while level := {number for number in callers if number is not None} - numbers:
+            numbers |= level
+            callers = set(self.execute(sa.select(tasks.c.caller).where(tasks.c.number.in_(level))).scalars())
+        return numbers
 
     def _lock_holder(self, queue: str, key: str) -> int | None:
         """Lock the task that holds a key, and return its number. Return None if the key is free."""
