@@ -18,6 +18,7 @@ nav:
       - docs/concepts.md
       - examples/README.md
       - docs/tasks/celery.md
+      - docs/tasks/job-table.md
   - Database:
       - docs/database/choose.md
       - docs/database/migrate.md
@@ -32,6 +33,7 @@ nav:
       - docs/tasks/speed.md
       - docs/tasks/batches.md
       - docs/tasks/long-jobs.md
+      - docs/tasks/live-progress.md
       - docs/tasks/limits.md
       - docs/tasks/secrets.md
       - docs/tasks/workflows.md
@@ -39,6 +41,7 @@ nav:
   - Integrations:
       - docs/integrations/service.md
       - docs/integrations/webhooks.md
+      - docs/integrations/customer-webhooks.md
       - docs/integrations/python-agents.md
       - docs/integrations/agents.md
       - docs/integrations/worktrees.md

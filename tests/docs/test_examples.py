@@ -41,7 +41,12 @@ def test_a_guide_shows_the_same_text(source):
 
 @pytest.mark.parametrize(
     ("name", "printed"),
-    [("flask", r"done +reward"), ("fastapi", r"done .* in 'mail'"), ("workflow", "shipped for 500 cents")],
+    [
+        ("flask", r"done +reward"),
+        ("fastapi", r"done .* in 'mail'"),
+        ("workflow", "shipped for 500 cents"),
+        ("webhooks", r"received evt_\d order.paid"),
+    ],
 )
 def test_one_command_runs_it(name, printed, backend, empty_url, tmp_path):
     url = "" if backend == "sqlite" else empty_url.replace("postgresql:", "postgresql+psycopg:")

@@ -1,0 +1,123 @@
+"""The application of docs/integrations/customer-webhooks.md, against endpoints on a server of the test's own."""
+
+import runpy
+import shutil
+import threading
+from collections import Counter, defaultdict
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
+
+import psutil
+import pytest
+import sqlalchemy as sa
+from standardwebhooks import Webhook
+
+from recovery.testing import run_claimable
+from tests.plugins.commands import ROOT, wait_for
+from tests.plugins.sites import SECRET
+
+pytestmark = pytest.mark.slow
+SOURCE = ROOT / "examples/webhooks/relay.py"
+STATUSES = {"dead": 500, "busy": 429, "gone": 410}
+
+
+class Endpoints(BaseHTTPRequestHandler):
+    def do_POST(self):
+        name = self.path[1:]
+        with suppress(OSError):  # The worker may have been killed.
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            if len(body) < int(self.headers["Content-Length"]):
+                return
+            number = Webhook(SECRET).verify(body, self.headers)["data"]["number"]
+            self.server.received[name].append((self.headers["webhook-id"], number))
+            if name == "slow":
+                self.server.may_answer.wait()
+            self.send_response_only(500 if (name, number) == ("picky", 0) else STATUSES.get(name, 204))
+            self.send_header("Retry-After", "600")
+            self.end_headers()
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 64
+
+
+@pytest.fixture
+def server():
+    with Server(("127.0.0.1", 0), Endpoints) as server:
+        server.received, server.may_answer = defaultdict(list), threading.Event()
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.may_answer.set()
+        server.shutdown()
+
+
+@pytest.fixture
+def relay(database_url, monkeypatch):
+    monkeypatch.setenv("RELAY_DATABASE", database_url)
+    monkeypatch.setenv("RELAY_ALLOW_PRIVATE", "1")
+    relay = SimpleNamespace(**runpy.run_path(str(SOURCE), run_name="relay"))
+    relay.Base.metadata.create_all(relay.engine)
+    relay.app.get_queue().limit("webhooks", per_tenant=2)
+    yield relay
+    relay.engine.dispose()
+
+
+def publish(relay, server, names, count):
+    with relay.Session.begin() as session:
+        for name in names:
+            url = f"http://127.0.0.1:{server.server_port}/{name}"
+            session.add(relay.Endpoint(customer_id=1, url=url, secret=SECRET))
+        for number in range(count):
+            relay.publish(session, 1, "counted", {"number": number})
+
+
+def rows(relay, *columns):
+    with relay.Session() as session:
+        return [tuple(row) for row in session.execute(sa.select(*columns))]
+
+
+def test_bad_endpoints_and_kills_hold_up_no_other_and_each_ended_attempt_has_one_row(relay, server, command):
+    healthy = [f"healthy-{number}" for number in range(17)]
+    publish(relay, server, ["dead", "slow", "busy", *healthy], 15)
+    queue = relay.app.get_queue()
+    shutil.copy(SOURCE, command.folder)
+
+    def work_until(count):
+        worker = command.start("work", "--app", "relay:app")
+        threads = [threading.Thread(target=pipe.read) for pipe in (worker.stdout, worker.stderr)]
+        for thread in threads:
+            thread.start()
+        wait_for(lambda: queue.count_tasks(state="done") >= count)
+        for process in (parent := psutil.Process(worker.pid), *parent.children(recursive=True)):
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+        for thread in threads:
+            thread.join()
+        command.expire_leases()
+
+    for count in (40, 100, 160, 17 * 15):
+        work_until(count)
+    events = {(f"evt_{number + 1}", number) for number in range(15)}
+    assert [name for name in healthy if set(server.received[name]) != events] == []
+    assert (queue.count_tasks(state="done"), len(set(server.received["busy"])) < 15) == (17 * 15, True)
+    ended = Counter()
+    for task in queue.tasks(limit=1_000):
+        reasons = [change.reason or "" for change in queue.explain(task.task_id).timeline]
+        failures = sum("has answered" in reason or "has not answered" in reason for reason in reasons)
+        ended[task.payload["endpoint_id"], task.payload["event_id"]] = failures + (task.state == "done")
+    assert Counter(rows(relay, relay.Attempt.endpoint_id, relay.Attempt.event_id)) == +ended
+    assert {(500,), (429,)} < set(rows(relay, relay.Attempt.status))
+
+
+def test_only_a_dead_endpoint_is_disabled_and_each_attempt_has_the_same_id(relay, server):
+    publish(relay, server, ["gone", "dead", "picky"], 4)
+    queue = relay.app.get_queue()
+    while queue.has_open(["webhooks"]):
+        for task in queue.tasks(state="retrying"):
+            queue.run_now(task.task_id)
+        run_claimable(queue, relay.app)
+    assert sorted(rows(relay, relay.Endpoint.id, relay.Endpoint.is_enabled)) == [(1, False), (2, False), (3, True)]
+    assert Counter(server.received["picky"]) == {("evt_1", 0): 10, ("evt_2", 1): 1, ("evt_3", 2): 1, ("evt_4", 3): 1}
+    assert Counter(task.state for task in queue.tasks(tenant=1)) == {"failed": 1, "cancelled": 3}
+    assert Counter(rows(relay, relay.Attempt.endpoint_id, relay.Attempt.status))[1, 410] == 1
