@@ -154,7 +154,7 @@ class _WebhookCall:
         try:
             self._post.send(data, headers)
         except Exception as error:  # noqa: BLE001 - the server decides what goes wrong
-            self.failure.set_result(error)
+            self.failure.set_result(error.with_traceback(None))  # Its frames would keep the request in memory.
         else:
             self.failure.set_result(None)
 

@@ -76,6 +76,7 @@ class SinglePost:
         if self._url.scheme == "https":
             context = _tls_context(os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"))
             connection = HTTPSConnection(host, port, timeout=self._timeout_seconds, ssl_context=context)
+            connection.assert_hostname = None  # The default, which urllib3 1.26 sets only in a pool.
         connection._new_conn = self._connect  # type: ignore[method-assign]
         target = self._url.request_uri
         if self._proxy is not None:
