@@ -27,7 +27,11 @@ ALEMBIC = (
     "tests/migrations/test_upgrades_under_load.py",
 )
 COMMAND = ("tests/cli/test_help.py", "tests/cli/commands/test_send.py")
-CLIENTS = ("tests/remote/test_connections.py", "tests/http/delivery/test_webhooks_out.py")
+CLIENTS = (
+    "tests/remote/test_connections.py",
+    "tests/http/delivery/test_webhooks_out.py",
+    "tests/integrations/test_outgoing_webhooks.py",
+)
 ASYNC_ENGINES = ("tests/repositories/callers/test_orm_sessions.py",)
 OTHER_EXTRAS = (
     "tests/remote/test_models.py",

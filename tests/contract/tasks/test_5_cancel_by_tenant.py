@@ -100,3 +100,19 @@ def test_5_16_a_worker_with_a_token_spares_its_own_task(queue, api, monkeypatch,
         send(queue, "of another sender")
         run_claimable(remote, lambda payload: remote.cancel(queue="default", tenant=7))
     assert states(queue) == ["done", "cancelled", state]
+
+
+def test_5_16_a_merged_call_is_spared_and_its_parts_send_a_cancelled_message_anew(open_queue):
+    queue, app = open_queue(principal="shop"), App()
+
+    @app.task(batch=10)
+    def index(ids: list[int]):
+        queue.send("mail", {}, tenant=7)
+        if len(ids) > 1:
+            queue.cancel(queue="default", tenant=7)
+            queue.cancel(queue="mail", tenant=7)
+            raise KeyError
+
+    queue.send_all([index.using(tenant=7).message([number]) for number in (1, 2)])
+    run_claimable(queue, app)
+    assert states(queue) == ["done", "done", "cancelled", "pending", "pending"]
