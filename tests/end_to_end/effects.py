@@ -272,7 +272,7 @@ class World:
         self.believe(task_id, warnings)
         if self.key and self.dice.random() < 0.5:
             self.queue.send("request", {"part": None}, key=self.key)
-        if self.queue.retry(task_id).warnings != warnings:
+        if self.queue.retry(task_id, despite_cleanup=True).warnings != warnings:
             self.problems.append("retry has other warnings than retry_warnings")
         self.events["retry"] += 1
 

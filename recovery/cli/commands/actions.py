@@ -56,6 +56,10 @@ FromStart = Annotated[
 KeepSteps = Annotated[
     bool, typer.Option("--keep-steps", help="Use each stored once step, even if its arguments or changes differ.")
 ]
+DespiteCleanup = Annotated[
+    bool,
+    typer.Option("--despite-cleanup", help="Go on after a cleanup, such as a refund, without redoing what it undid."),
+]
 SkipUnknown = Annotated[
     bool, typer.Option("--skip-unknown", help="Skip and name the requests that have a call with an unknown outcome.")
 ]
@@ -85,6 +89,7 @@ def retry(
     now: Now = False,
     from_start: FromStart = False,
     keep_steps: KeepSteps = False,
+    despite_cleanup: DespiteCleanup = False,
     skip_unknown: SkipUnknown = False,
     expires_in: ExpiresIn = None,
     budget_usd: NewBudget = None,
@@ -111,7 +116,7 @@ def retry(
             names = single_task_label(task, dry_run=dry_run)
             is_open = task.ended_at is None
             if has_warned:
-                ask_to_continue(yes=yes)
+                despite_cleanup |= ask_to_continue(yes=yes)
         else:
             if not (dry_run or is_service(database.url)):
                 queue.reconcile()  # If no worker is running, overdue tasks have not been expired yet.
@@ -121,6 +126,7 @@ def retry(
             warn_before_retry(queue, names, from_start=from_start)
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
+        options["despite_cleanup"] = despite_cleanup
         if now:
             warn_of_pauses(queue)
 
@@ -393,11 +399,14 @@ def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
     ask_to_continue(yes=yes)
 
 
-def ask_to_continue(*, yes: bool) -> None:
-    """Ask for confirmation, and exit if the user declines. Skip the prompt with --yes, or without a terminal."""
+def ask_to_continue(*, yes: bool) -> bool:
+    """Ask for confirmation, and exit if the user declines. With --yes, or without a terminal, only return False."""
+    if yes or not sys.stdin.isatty():
+        return False
     with redirect_stdout(sys.stderr):
-        if not (yes or not sys.stdin.isatty() or typer.confirm("Continue?")):
+        if not typer.confirm("Continue?"):
             raise typer.Exit
+    return True
 
 
 def run_in_batches(task_ids: list[str], action: Callable[[Sequence[str]], Lines], batch_size: int = 1) -> None:

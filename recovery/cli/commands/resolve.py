@@ -121,7 +121,7 @@ def _next_step_text(resolved: Resolved) -> str:
     if resolved.request is not None:
         return f"\nIts request continues as task {short_id(resolved.request)}."
     if not resolved.failed_calls:
-        return ""
+        return "".join(f"\n{wrapped(warning)}" for warning in resolved.warnings)
     count = len(resolved.failed_calls)
     command = suggested("show", short_id(resolved.failed_calls[0]))
     return f"\nFailed calls left in its request: {count}. Resolve them, or retry the request.\nThe next one: {command}"

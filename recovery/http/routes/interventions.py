@@ -113,13 +113,14 @@ async def retry(
     expires_in: Annotated[float | None, EXPIRES_IN] = None,
     from_start: Annotated[bool, FLAG.described("true: discard the task's steps and checkpoint.")] = False,
     keep_steps: Annotated[bool, FLAG.described("true: use each stored once step, even if it differs.")] = False,
+    despite_cleanup: Annotated[bool, FLAG.described("true: go on after a cleanup, such as a refund.")] = False,
     budget_usd: Annotated[float | None, BUDGET] = None,
     is_bulk: Annotated[bool, FLAG.described("true: refuse a task that a bulk retry skips.")] = False,
 ) -> Response:
     """Retry a task that failed, was cancelled or expired."""
     await context.service.use_rate(context.access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
-    options |= {"by": actor(context.access), "why": why}
+    options |= {"by": actor(context.access), "why": why, "despite_cleanup": despite_cleanup}
     if is_bulk and not keep_steps:
         (ack,) = await context.service.call(context.queue.retry_batch, [task.task_id], **options)
         if isinstance(ack, RecoveryError):

@@ -88,7 +88,8 @@ async def act(site: Site, request: Request, access: Access, fields: dict[str, st
             check_may_send(task, access)
             await site.service.use_rate(access)
             budget_usd = number_of(fields["budget_usd"], "budget_usd") if "budget_usd" in fields else None
-            retry = await call(queue.retry, task_id, by, why, from_start="from_start" in fields, budget_usd=budget_usd)
+            flags: dict[str, Any] = {name: name in fields for name in ("from_start", "despite_cleanup")}
+            retry = await call(queue.retry, task_id, by, why, budget_usd=budget_usd, **flags)
             task_id = retry.task_id
         case "resolve":
             resolved = await call(queue.resolve, task_id, _result_of(fields), by=by, why=why)

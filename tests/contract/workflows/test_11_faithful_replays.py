@@ -63,9 +63,13 @@ def test_11_21_only_a_retry_goes_on_after_a_cleanup(queue, is_named, kind, ships
     app = app_of(request=fulfil, do=lambda payload: effects.append(payload["what"]))
     task = run_to_end(queue, app)
     assert (task.state, effects) == ("failed", ["charge", "refund"])
-    assert short_error(task.reason).endswith(f"To go on all the same, run: recovery retry {task.task_id[:12]}")
+    assert short_error(task.reason).endswith(f"run: recovery retry {task.task_id[:12]} --despite-cleanup")
+    assert "on_failure" in task.reason
     assert "keeps these cleanups" in str(queue.retry_warnings([task.task_id]))
-    assert (run_to_end(queue, app, task.task_id).state, effects) == ("done", ["charge", "refund", *["ship"] * ships])
+    with pytest.raises(WrongState, match="--despite-cleanup"):
+        queue.retry(task.task_id)
+    retried = run_to_end(queue, app, task.task_id, despite_cleanup=True)
+    assert (retried.state, effects) == ("done", ["charge", "refund", *["ship"] * ships])
 
 
 def test_11_21_a_sleep_after_an_error_is_no_such_cleanup(queue):

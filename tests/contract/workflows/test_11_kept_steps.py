@@ -140,7 +140,7 @@ def test_11_21_a_cleanup_is_in_a_warning_and_is_taken_anew_unless_it_has_a_name(
     kept, anew = "what they undid: step 2, call 'pay' named 'undo'", "anew if it reaches them: step 2, call 'pay'"
     assert warning.endswith(kept if is_named else anew)
     assert queue.explain(task.task_id).retry_warnings == (warning,)
-    run_to_end(queue, app, task.task_id)
+    run_to_end(queue, app, task.task_id, despite_cleanup=True)
     count = 1 if is_named else 2
     assert (bank.paid, len(bank.keys["unreserve"]), len(bank.keys["charge"])) == (["unreserve"] * count, count, 1)
 

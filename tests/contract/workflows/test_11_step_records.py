@@ -98,7 +98,7 @@ def test_11_21_going_on_without_a_cleanup_needs_attention(queue, firm, kind, bug
     assert attention(queue) == {"failed": 1}
     bugs.clear()
     cleanup = f"step 2, {kind} '{'pay' if kind == 'call' else 'append'}' named 'refund'"
-    assert queue.retry(request).warnings == (
+    assert queue.retry(request, despite_cleanup=True).warnings == (
         f"a retry keeps these cleanups, and does not redo what they undid: {cleanup}",
     )
     firm.run()
@@ -138,7 +138,7 @@ def test_11_21_a_forgotten_cleanup_needs_attention_unless_it_is_taken_anew(queue
 
     task = run_to_end(queue, app := app_of(request=handler, pay=bank.pay))
     bank.closed.clear()
-    assert run_to_end(queue, app, task.task_id).state == "done"
+    assert run_to_end(queue, app, task.task_id, despite_cleanup=True).state == "done"
     assert attention(queue) == ({"steps_differ": 1} if block == "except" else {})
 
 
@@ -159,10 +159,10 @@ def test_11_5_an_error_from_a_failed_call_counts_as_that_failure(queue, firm):
     firm.run()
     assert queue.task(request).attempts == 1
     assert "not shipped" in queue.task(request).reason
-    assert "named 'apology'" in queue.retry(request).warnings[0]
+    assert "named 'apology'" in queue.retry(request, despite_cleanup=True).warnings[0]
     firm.run()
     firm.bank.closed.clear()
-    retry = queue.retry(request).task_id
+    retry = queue.retry(request, despite_cleanup=True).task_id
     firm.run()
     assert (queue.task(retry).result, firm.bank.paid) == ("receipt of ship", ["apology", "ship"])
     assert attention(queue) == {"steps_differ": 1}
@@ -605,7 +605,7 @@ def test_11_21_the_sends_of_two_functions_are_different_steps(queue, sender):
 
     task_id = queue.send(fulfil.message()).task_id
     run_claimable(queue, app)
-    queue.retry(task_id)
+    queue.retry(task_id, despite_cleanup=True)
     run_claimable(queue, app)
     assert outcomes == ["apology", "invoice"]
 

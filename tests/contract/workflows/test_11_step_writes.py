@@ -304,7 +304,7 @@ def test_11_37_a_retry_repeats_even_a_named_cleanup_whose_changes_were_lost(queu
 
     task = run_request(queue, app_of(default=handler, ship=ship), queue.send("default", {}).task_id)
     mended = app_of(default=lambda _, task: handler(_, task, commits=True), ship=ship)
-    assert not is_flagged(run_request(queue, mended, queue.retry(task.task_id).task_id))
+    assert not is_flagged(run_request(queue, mended, queue.retry(task.task_id, despite_cleanup=True).task_id))
     with orm.Session(books) as session:
         assert session.query(Credit).count() == 2
 

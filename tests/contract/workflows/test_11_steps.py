@@ -135,7 +135,12 @@ def test_11_5_a_retry_goes_on_before_the_cleanup(queue):
     task = run(queue, tidy, work=refuse)
     assert (task.state, task.attempts, cleanups) == ("failed", 1, [1])
     assert task.reason.startswith("Call to 'work' failed in step 1: ")
-    assert run_request(queue, app_of(request=tidy, work=lambda _: 7), queue.retry(task.task_id).task_id).result == 7
+    assert (
+        run_request(
+            queue, app_of(request=tidy, work=lambda _: 7), queue.retry(task.task_id, despite_cleanup=True).task_id
+        ).result
+        == 7
+    )
     assert cleanups == [1, 1]
 
 

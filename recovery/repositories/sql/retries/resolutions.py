@@ -17,8 +17,8 @@ from recovery.repositories.sql.entries import RESOLVE, RETRY, JournalEntrySql
 from recovery.repositories.sql.locking import TaskLeases
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.messages.storing import MessageSql
-from recovery.repositories.sql.retries.retry_plans import RetryPlanSql, has_ended_badly
-from recovery.repositories.sql.retries.retrying import RetrySql
+from recovery.repositories.sql.retries.retry_plans import RetryPlan, RetryPlanSql, has_ended_badly
+from recovery.repositories.sql.retries.retrying import RetrySql, cleanup_refusal
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling, has_unknown_outcome
 from recovery.repositories.sql.rows import NamedTaskRow, StoredTaskRow
 from recovery.repositories.sql.unit import Unit
@@ -97,6 +97,8 @@ class ResolutionSql(Sql):
         others = self._failed_calls(request)
         if others or request.state == states.CANCELLED:  # Giving a call a result never restarts a cancelled request.
             return Resolved(task_id, duplicate=False, failed_calls=tuple(others))
+        if refusal := cleanup_refusal(request, self._plan(request)):
+            return Resolved(task_id, duplicate=False, warnings=(str(refusal),))
         outcome = self.retries.retry(request.task_id, by, why, None, even_if_spent=True)
         return Resolved(task_id, duplicate=False, request=outcome.task_id, warnings=outcome.warnings)
 
@@ -121,8 +123,10 @@ class ResolutionSql(Sql):
             self.journal.add_actions(RESOLVE, list(self.leases.lock(task_ids).values()), by, why)
 
     def _failed_calls(self, request: NamedTaskRow) -> list[str]:
-        plan = RetryPlanSql(self.unit).plans([request.task_id])[request.task_id]
-        return [call.task.task_id for call in plan.failed_calls()]
+        return [call.task.task_id for call in self._plan(request).failed_calls()]
+
+    def _plan(self, request: NamedTaskRow) -> RetryPlan:
+        return RetryPlanSql(self.unit).plans([request.task_id])[request.task_id]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
         """Store a result that an operator supplied for a locked task.
