@@ -40,6 +40,9 @@ class RepositoryBase:
             self.settings = checked_settings(settings).for_backend(checked_backend(connection))
         self.connection = connection
 
+    def _has_own_transaction(self) -> bool:
+        return False
+
     @property
     def _units(self) -> UnitRunner:
         if needs_run_sync(self.connection):
@@ -68,6 +71,9 @@ class GivenUnits(RepositoryBase):
     @property
     def _units(self) -> UnitRunner:
         return self._given_units
+
+    def _has_own_transaction(self) -> bool:
+        return not isinstance(self._given_units.runner, Savepoints)
 
 
 def checked_settings(settings: Settings | None) -> Settings:

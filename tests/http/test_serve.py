@@ -89,6 +89,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("post", "/v1/tasks/{task}/retry"): ({}, hidden),
         ("post", "/v1/tasks/{task}/resolve"): ({"result": 1}, hidden),
         ("get", "/v1/retry-warnings/{task}"): (None, hidden),
+        ("get", "/v1/origins/{task}"): (None, hidden),
         ("post", "/v1/tasks/{task}/continue"): ({"payload": {}}, hidden),
         ("get", "/v1/questions"): (None, nothing),
         ("post", "/v1/tasks/{task}/answer"): ({"answer": "yes"}, hidden),

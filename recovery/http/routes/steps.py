@@ -30,6 +30,7 @@ from recovery.http.inputs import (
     FOLLOWING,
     OPTIONS,
     OWN_CLAIM,
+    VisibleTask,
 )
 from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import (
@@ -43,6 +44,7 @@ from recovery.http.schemas import (
     KEY,
     STRING,
     list_of,
+    object_of,
     schema_of,
 )
 from recovery.http.service import check_may_work
@@ -223,6 +225,12 @@ def list_steps(
 ) -> Response:
     """List the stored steps of a claimed workflow. Add waiting steps (calls, sleeps) with `POST /v1/exchanges`."""
     return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
+
+
+@routes.add("GET", "/origins/{task}", {200: ("A text that only `from_start` changes.", object_of({"origin": STRING}))})
+def show_origin(context: Context, task: VisibleTask) -> Response:
+    """Identify the task whose work a retry continues. A workflow derives the ids of its sends from that."""
+    return JsonResponse({"origin": context.queue.runtime.origin_of_retry(task.task_id)})
 
 
 REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string", "null"]}}, "required": ["refusal"]}

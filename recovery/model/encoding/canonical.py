@@ -16,6 +16,8 @@ REPLY_PREFIX: Final = "reply:"
 NOTICE_PREFIX: Final = "question:"
 CALL_PREFIX: Final = "recovery:call:"
 """The prefix of the message id of a call or question. `TASK:STEP:ITEM` follows it."""
+SEND_PREFIX: Final = "recovery-send:"
+"""The prefix of the id of a message that a workflow sends between its steps. A hash of its content follows."""
 RETRY_PREFIX: Final = "recovery:retry:"
 OWN_ID_AT: Final = len(RETRY_PREFIX) + 65
 """The offset of the original message id within a retry's message id, `recovery:retry:TASK_ID:ORIGINAL_ID`."""
@@ -84,6 +86,11 @@ def own_message_id(message_id: str) -> str:
 def retried_task_id(message_id: str) -> str | None:
     """Extract the id of the retried task from a retry's message id. Return None if the message is not a retry."""
     return message_id[len(RETRY_PREFIX) : OWN_ID_AT - 1] if message_id.startswith(RETRY_PREFIX) else None
+
+
+def origin_of(first_id: str, received_at: float) -> str:
+    """Identify the task with which a request began. The time is needed because a purge frees its id."""
+    return content_hash(f"{first_id} {received_at:.3f}")
 
 
 def reply_id(task_id: str) -> str:

@@ -102,6 +102,8 @@ class EntryKind(StrEnum):
     """This kind and `FUNCTION_UNKNOWN` mean that the worker released the task without running it. See `Declined`."""
     CASCADE = "cascade"
     """Marks a cancellation that happened only because the task's caller ended."""
+    CONTINUED = "continued"
+    """Marks a retry that does not begin from the start."""
     HOLDS_CALLS = "holds_calls"
     """Marks an approval that must be granted before a retried workflow's calls are sent again."""
 

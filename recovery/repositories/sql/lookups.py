@@ -18,7 +18,7 @@ from recovery.model.exchange import Declined
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
 from recovery.repositories.sql.common import Sql, among_parameter, by_number, is_among
-from recovery.repositories.sql.entries import TASK
+from recovery.repositories.sql.entries import TASK, EntryKind, JournalEntrySql
 from recovery.repositories.sql.queries import any_open, as_task, details_column, tasks_by_id
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.storage.clock import NOW_ONCE
@@ -55,6 +55,17 @@ class LookupSql(Sql):
                 break
             row = retry
         return row
+
+    def origin(self, task_id: str) -> str:
+        """Identify the first task in a series of retries, or the last one in it that has begun from the start."""
+        row = self.existing(task_id, excerpts=True)
+        while (earlier_id := canonical.retried_task_id(row.message_id)) is not None:
+            earlier = self.stored(earlier_id, excerpts=True)
+            entries = [] if earlier is None else JournalEntrySql(self.unit).of_message(earlier.number)
+            if earlier is None or all(entry.kind != EntryKind.CONTINUED for entry in entries):
+                break
+            row = earlier
+        return canonical.origin_of(row.task_id, row.received_at)
 
     def with_retries(self, tasks: Sequence[Task]) -> list[Task]:
         """Return the given tasks, with the field `retried_as` set to the id of each one's retry, if it has one."""
