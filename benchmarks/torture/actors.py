@@ -45,7 +45,7 @@ from recovery.model.messages import GeneratedId
 from recovery.testing import History
 from recovery.testing.recording import RecordedQueue, RecordedReceiver
 
-from . import batches, chunks, deletions
+from . import batches, chunks, deletions, quick_tasks
 from .faults import FaultLog, exit_at_a_commit, shift_clock
 from .limits import Limits
 
@@ -127,6 +127,8 @@ def send(actor: Actor) -> None:
         batches.send_some(queue.queue, AUTH, f"{actor.name}:{number}", chance)
     elif habit < 0.35:
         chunks.send_one(queue.queue, AUTH, f"{actor.name}:{number}", chance)
+    elif habit < 0.38:
+        quick_tasks.send_some(queue.queue, AUTH, f"{actor.name}:{number}")
     time.sleep(chance.uniform(0, 0.15))
 
 
@@ -261,7 +263,7 @@ def accept(actor: Actor) -> None:
 
 def keep(actor: Actor) -> None:
     """Do what a scheduler and a curious person do."""
-    actor.subject.inspect(except_queues=[batches.QUEUE, chunks.QUEUE])
+    actor.subject.inspect(except_queues=[batches.QUEUE, chunks.QUEUE, quick_tasks.QUEUE])
     actor.subject.reconcile()
 
     def look() -> None:

@@ -23,9 +23,9 @@ from recovery.handlers import Permanent
 from recovery.testing import History
 from recovery.testing.recording import record_result, record_step
 
+from . import chunks, quick_tasks
 from .actors import COMMAND_QUEUES, LEASE_SECONDS, LIMITS, PERSON, REQUESTS, Plan, result
 from .batches import new_app
-from .chunks import add_function
 
 SLOTS = {"threads": 4, "coroutines": 20, "batches": 2}
 """By the name of the handler, or of the App's factory."""
@@ -48,8 +48,7 @@ def live(plan: Plan, role: str, name: str) -> None:
     _stop_with_parent()
     options = [f"--slots={SLOTS[role]}", f"--owner={name}", f"--as={role}"]
     options += [f"--table-prefix={plan.prefix}", f"--lease-seconds={LEASE_SECONDS}", "--grace=0.5"]
-    if zlib.crc32(name.encode()) % 2:  # Half of the workers.
-        options.append(f"--prefetch={PREFETCH}")
+    options.append(f"--prefetch={_prefetch_of(name)}")
     if role == "batches":
         options.append(f"--app={__name__}:{role}()")
         os.environ[PLACE_VARIABLE] = f"{plan.prefix} {plan.url}"
@@ -58,6 +57,11 @@ def live(plan: Plan, role: str, name: str) -> None:
     os.environ.update({"RECOVERY_URL": plan.url, STEM_VARIABLE: str(plan.folder / name)})
     sys.argv = ["recovery", "work", *options]
     main()
+
+
+def _prefetch_of(name: str) -> int:
+    """Half of the workers prefetch."""
+    return PREFETCH * (zlib.crc32(name.encode()) % 2)
 
 
 def _stop_with_parent() -> None:
@@ -91,10 +95,12 @@ async def coroutines(payload: Any, claim: Claim, task: Any) -> Any:
 
 
 def batches() -> App:
-    """Return the App whose functions have sessions: one with `batch=`, and one that runs in chunks."""
+    """Return the App with a function with `batch=`, one that runs in chunks, and a quick one."""
     prefix, _, url = os.environ[PLACE_VARIABLE].partition(" ")
     app = new_app(url, prefix)
-    add_function(app, prefix)
+    chunks.add_function(app, prefix)
+    stem = Path(os.environ[STEM_VARIABLE])
+    quick_tasks.add_function(app, stem, SLOTS["batches"] + _prefetch_of(stem.name))
     app.on_start(_history)  # This is how the torture finds the process.
     return app
 

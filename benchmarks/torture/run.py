@@ -25,7 +25,7 @@ from recovery.testing.tables import read_queue
 
 from ..harness.databases import Database, Tables
 from ..harness.measure import say
-from . import actors, batches, chunks, commands, deletions, limits, pauses
+from . import actors, batches, chunks, commands, deletions, limits, pauses, quick_tasks
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
 from .proxy import losing_answers
 
@@ -90,6 +90,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         actors.until_answered(_set_limits, tables)  # Nobody claims now, and the rest need not wait for the rate.
         say(f"keep has deleted {deletions.restore_deleted(tables):,} tasks")
         problems = [*deletions.judge_ticks(tables), *batches.judge(tables), *chunks.judge(tables)]
+        problems += quick_tasks.judge(tables, folder)
         rows = read_queue(place)
         problems += [*limits.violations(rows, actors.LIMITS), *pauses.violations(rows, log.read())]
         problems += drain(tables, folder)

@@ -26,7 +26,9 @@ def note(number):
         runs.write(f"{number}\\n")
     if str(number) == os.environ.get("DIES_AT") and not os.path.exists("died"):
         pathlib.Path("died").touch()
-        time.sleep(60) if os.environ.get("HANGS") else os.kill(os.getpid(), signal.SIGKILL)
+        if os.environ.get("WITH_PARENT"):
+            os.kill(os.getppid(), signal.SIGKILL)
+        os.kill(os.getpid(), signal.SIGKILL)
     return {"number": number}
 
 app.task(note, backoff=0)
@@ -267,6 +269,22 @@ def test_4_50_a_crash_of_the_child_repeats_only_its_own_task(shop, command, monk
     assert command.end(command.start("work", "--app", "jobs:app", "--prefetch", "30", "--drain")).code == 0
     assert runs_of(command) == Counter([*range(40), 15])
     assert [(task.result, task.attempts) for task in sent(shop)] == [({"number": n}, 1 + (n == 15)) for n in range(40)]
+
+
+@pytest.mark.slow
+def test_4_50_a_kill_repeats_few_tasks_and_fails_none_that_had_not_begun(shop, command):
+    """The tasks with one attempt are right behind the kill, where a claim that ignored their limit would hold them."""
+    (command.folder / "jobs.py").write_text(JOBS)
+    names = ["once" if number in (45, 46, 60) else "note" for number in range(70)]
+    messages = [{"recovery:function": name, "number": number} for number, name in enumerate(names)]
+    shop.send_all([Message("default", each, max_attempts=1 if "once" in each.values() else 5) for each in messages])
+    work = ("work", "--app", "jobs:app", "--prefetch", "10", "--drain")
+    command.end(command.start(*work, DIES_AT="43", WITH_PARENT="1"))
+    assert max(runs_of(command)) == 43
+    command.expire_leases()
+    assert command.end(command.start(*work)).code == 0
+    assert shop.count_tasks(state="done") == 70
+    assert 1 <= sum(runs_of(command).values()) - 70 <= 11
 
 
 @pytest.mark.slow
