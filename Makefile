@@ -150,7 +150,7 @@ bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--hel
 	$(BIN)/recovery bench $(BENCH)
 
 # ONLY selects the rows of the peers scenario. If it is empty, all rows are measured.
-ONLY := one-slot,ten-slots,coroutines,waits,pgqueuer,bullmq,oban,huey
+ONLY := one-slot,prefetch,ten-slots,coroutines,waits,pgqueuer,bullmq,oban,huey
 COMPARED = --sqlite --embedded --rounds $(or $(ROUNDS),7) --out $(or $(OUT),bench-report)
 
 bench-peers: setup ## compare with other queues and plain SQL, in about 20 minutes (ROUNDS=7, OUT=bench-report)

@@ -5,7 +5,7 @@ import inspect
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 
 import asyncpg
 import uvloop
@@ -130,8 +130,8 @@ def backlog(url, tasks, counts_connections=False, **form):
             yield from measure_backlog(url, worker, unconfirmed, tasks=tasks, counts_connections=counts_connections)
 
 
-def serve_handler(url, tasks, handler, slots, has_limit=True):
-    """The worker of `same-handler`. With a limit, its batches are the largest that this allows."""
+def serve_handler(url, tasks, handler, slots, batch, limit):
+    """The worker of `same-handler`. If it may hold more jobs than it has slots, the others wait at a semaphore."""
     from order_handlers import committing_handler  # The other scenarios do not load SQLAlchemy.
 
     function = committing_handler(handler, url, slots, tasks)
@@ -140,14 +140,15 @@ def serve_handler(url, tasks, handler, slots, has_limit=True):
     async def run():
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(slots))
         queuer = PgQueuer(AsyncpgDriver(await connect_asyncpg(url, "worker")))
+        gate = asyncio.Semaphore(slots) if limit > slots else nullcontext()
 
         @queuer.entrypoint("confirm")
         async def confirm(job):
             order_id = int(job.payload)
-            await (function(order_id) if is_async else asyncio.to_thread(function, order_id))
+            async with gate:
+                await (function(order_id) if is_async else asyncio.to_thread(function, order_id))
 
-        settings = {"batch_size": slots // 2, "max_concurrent_tasks": slots} if has_limit else {}
-        await queuer.qm.run(**settings)
+        await queuer.qm.run(batch_size=batch, max_concurrent_tasks=limit)
 
     uvloop.run(run())
 
@@ -173,7 +174,7 @@ class Gatherer:
         await self._pool.executemany(statement, rows)
 
 
-def serve_backlog(url, tasks, batch=1, limit=None, pool_size=0, gathers=False):
+def serve_backlog(url, tasks, batch=1, limit=0, pool_size=0, gathers=False):
     """The handler's UPDATE commits by itself, on the worker's one connection or on a pool for the handlers."""
 
     async def run():

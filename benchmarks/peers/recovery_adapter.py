@@ -64,10 +64,11 @@ def check_done(queue, tasks):
         sys.exit(TASKS_WRONG)
 
 
-def work(handler, slots=1, tasks=0, handler_ms=0):
+def work(handler, slots=1, tasks=0, handler_ms=0, prefetch=0):
     """`recovery work` with its default settings. It prints its line for each task to a file."""
     options = ["--handler", f"handlers:{handler}", "--slots", str(slots)]
     options += ["--as", SENDER] if handler == "request" else []
+    options += ["--prefetch", str(prefetch)] if prefetch else []
     variables = {"BENCH_TASKS": str(tasks), "BENCH_HANDLER_MS": str(handler_ms)}
     return Worker("-m", "recovery", "work", *options, **variables)
 
@@ -77,13 +78,13 @@ def enqueue(url, tasks, callers):
         return in_threads(lambda number: queue.send("default", {"number": number}), tasks, callers)
 
 
-def process(url, tasks, handler=None, slots=1, handler_ms=0):
+def process(url, tasks, handler=None, slots=1, handler_ms=0, prefetch=0):
     with opened(url) as queue:
         store(queue, range(tasks))
         if handler is None:
             seconds = loop_over_batches(queue, threads=1 if url.startswith("sqlite") else 2)
         else:
-            with work(handler, slots, tasks, handler_ms) as worker:
+            with work(handler, slots, tasks, handler_ms, prefetch) as worker:
                 worker.wait_until(lambda: len(marks()) == 2 and not queue.has_open())
                 seconds = time.monotonic() - marks()[0]
         check_done(queue, tasks)

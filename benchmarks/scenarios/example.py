@@ -10,6 +10,7 @@ The next group has ten slots, and the other queues run ten handlers at once.
 In the last group, the function has `batch=100` and one slot. It sends the UPDATEs of a call with one `executemany`, or
 one by one, and commits them with the results. pgqueuer is tuned for this work: its handlers run concurrently, on a pool
 of connections. It has no batch handlers, so in its last row, code of ours gathers their UPDATEs into one `executemany`.
+BeanQueue runs the tasks of a batch one after the other in one transaction, which also stores their endings.
 
 The ratio is the speed of the first row of a group divided by that of another row. It is the median of the rounds'
 ratios, and so can differ from the ratio of the rates in the table.
@@ -50,10 +51,10 @@ TEN_SLOT_ROWS = (
     ),
     Row(
         "pgqueuer",
-        "pgqueuer, batches of 5, limit of 10, pool of 10",
+        "pgqueuer, batches of 10, limit of 10, pool of 10",
         queues.PGQUEUER,
         2,
-        {"batch": 5, "limit": 10, "pool_size": 10},
+        {"batch": 10, "limit": 10, "pool_size": 10},
     ),
 )
 BATCH_SCALE = 20
@@ -68,6 +69,7 @@ BATCH_ROWS = (
         BATCH_SCALE / 2,
         {"batch_function": "each"},
     ),
+    Row("beanqueue", "BeanQueue, batches of 100", queues.BEANQUEUE, BATCH_SCALE / 10, {"batch": 100}),
     Row("pgqueuer", "pgqueuer, batches of 100, limit of 200, pool of 16", queues.PGQUEUER, BATCH_SCALE, TUNED),
     Row(
         "pgqueuer", "pgqueuer, the same with gathered UPDATEs", queues.PGQUEUER, BATCH_SCALE, TUNED | {"gathers": True}
@@ -98,13 +100,15 @@ def _measure_row(row: Row, database: Database, sizes: Sizes) -> Iterator[Point]:
 
 
 def round_trips(row: Row, database: Database, sizes: Sizes) -> dict[str, float]:
-    """Count a row's round trips in further runs, through a proxy."""
+    """Count a row's round trips in further runs, through a proxy. Only the first round does so."""
 
     def count(action: str, scale: float) -> list[float]:
         points = measure([replace(row, scale=row.scale * scale)], action, database, sizes, _counting)
         return [point["round_trips_per_task"] for point in points]
 
-    figures = {}
+    figures: dict[str, float] = {}
+    if sizes.round:  # They hardly vary, and counting takes as long as timing.
+        return figures
     if backlog := count("backlog", COUNTED_SCALE):
         figures["round_trips_per_task"] = backlog[0]
     # How a worker claims its tasks makes no difference to a send.

@@ -1,8 +1,8 @@
 """Many worker processes that are mostly idle, and 20 sends a second at random times, all to one queue.
 
-Each process has one slot for each of its queues, but pgqueuer's have no limit. Handlers do nothing. A claim is a
-statement that tries to take tasks, whether it gets one or not. CPU time is that of the workers and of the server, and
-the CPU ratio is recovery's divided by the row's own, so below 1 recovery is cheaper.
+Each process has one slot for each of its queues, but pgqueuer's have its default limit of 100. Handlers do nothing. A
+claim is a statement that tries to take tasks, whether it gets one or not. CPU time is that of the workers and of the
+server, and the CPU ratio is recovery's divided by the row's own, so below 1 recovery is cheaper.
 
 The wait lasts from the call of `send` until the handler starts. A burst is up to 20 tasks in one transaction, each of
 which occupies its slot for a second, and is timed until the last one has started.
@@ -34,7 +34,7 @@ ROWS = (
     Row("recovery", "recovery", queues.RECOVERY, 0.1),
     Row("earlier", "recovery {earlier}", queues.EARLIER, 0.1),
     Row("procrastinate", "procrastinate, autocommit", queues.PROCRASTINATE, 0.1),
-    Row("pgqueuer", "pgqueuer, no limit", queues.PGQUEUER, 0.1),
+    Row("pgqueuer", "pgqueuer", queues.PGQUEUER, 0.1),
 )
 CLAIM_TEXTS = {
     queues.RECOVERY.adapter: "claimed AS",

@@ -8,8 +8,8 @@ row is the speed of `recovery work` divided by that queue's, so above 1 recovery
 rounds' own ratios, and need not equal the quotient of the two rates.
 
 With "no limit", pgqueuer goes on fetching batches however many jobs are running. "Limit of 10" is its
-`max_concurrent_tasks=10`, which allows batches of 5 at most. With "no pool" it has one connection, which is quicker
-for batches of 1. Where handlers wait, they count how many run at once.
+`max_concurrent_tasks=10`. With "no pool" it has one connection, which is quicker for batches of 1. Where handlers wait,
+they count how many run at once.
 
 Unsynced, which is its default, litequeue may lose acknowledged tasks in a power cut.
 `docs/reference/benchmark-scenarios.md` says what else each queue leaves to its user.
@@ -34,7 +34,7 @@ def _recovery(key: str, slots: int, scale: float, handler: str = "coroutine") ->
     return Row(key, label, queues.RECOVERY, scale, {"handler": handler, "slots": slots})
 
 
-def _pgqueuer(batch: int, scale: float, limit: int | None = None) -> Row:
+def _pgqueuer(batch: int, scale: float, limit: int = 0) -> Row:
     label = f"pgqueuer, batches of {batch}, " + (f"limit of {limit}" if limit else "no limit")
     options = {"batch": batch, "limit": limit, "pooled": batch > 1}
     return Row("pgqueuer", label if batch > 1 else f"{label}, no pool", queues.PGQUEUER, scale, options)
@@ -60,12 +60,16 @@ def _comparison(slots: int, *rows: Row, handler_ms: int = 0) -> tuple[Row, ...]:
     return tuple(replace(row, options={**row.options, "handler_ms": handler_ms}, facts=facts) for row in rows)
 
 
+PREFETCHING = Row(
+    "prefetch", "recovery work, one slot, prefetch=60", queues.RECOVERY, 5, {"handler": "function", "prefetch": 60}
+)
 COMPARISONS = (
-    _comparison(1, _recovery("one-slot", 1, 1, "function"), _pgqueuer(1, 1), _bullmq(1, 1), _huey(1, 1, 10)),
+    _comparison(1, _recovery("one-slot", 1, 1, "function"), _pgqueuer(1, 1, limit=1), _bullmq(1, 1), _huey(1, 1, 10)),
+    _comparison(1, PREFETCHING, _huey(1, 1, 10)),
     _comparison(
         10,
         _recovery("ten-slots", 10, 2),
-        _pgqueuer(5, 1, limit=10),
+        _pgqueuer(10, 1, limit=10),
         _pgqueuer(10, 2),
         _bullmq(10, 1),
         _oban(10, 1),
@@ -76,7 +80,7 @@ COMPARISONS = (
     _comparison(
         10,
         _recovery("waits", 10, 0.5, "delayed"),
-        _pgqueuer(5, 0.5, limit=10),
+        _pgqueuer(10, 0.5, limit=10),
         _pgqueuer(10, 1),
         _bullmq(10, 0.5),
         _oban(10, 0.5),
