@@ -1,5 +1,5 @@
 FROM python:3.12-slim
-COPY pyproject.toml README.md LICENSE recovery_alembic.py recovery_command.py /source/
+COPY pyproject.toml README.md LICENSE recovery_alembic.py /source/
 COPY recovery /source/recovery
 COPY migrations /source/migrations
 COPY benchmarks /source/benchmarks

@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from recovery import __version__
 from tests.plugins.databases import only_sqlite
 
 STATUS = """
@@ -14,14 +13,6 @@ print(*sys.modules, sep=",")
 from recovery.cli.app import app
 app(["status", "--url", sys.argv[1]], standalone_mode=False)
 print(*sys.modules, sep=",")
-"""
-ENTRY_POINT = """
-import atexit, gc, recovery_command
-early = []
-gc.collect()
-gc.callbacks.append(lambda *_: gc.get_freeze_count() or early.append(1))
-atexit.register(lambda: print(len(early), gc.isenabled()))
-recovery_command.main()
 """
 
 
@@ -34,9 +25,3 @@ def test_an_import_and_status_leave_out_what_they_do_not_need(database_url):
     assert not {"pydantic", "cryptography"} & set(after_import)
     unused = ("agents", "http", "worker", "remote", "storage.backends.postgresql.backend")
     assert [name for name in after_status if name.startswith(tuple(f"recovery.{part}" for part in unused))] == []
-
-
-@pytest.mark.slow
-def test_the_installed_command_collects_no_garbage_until_its_modules_are_imported():
-    lines = subprocess.check_output([sys.executable, "-c", ENTRY_POINT, "--version"], text=True).splitlines()
-    assert lines == [f"recovery {__version__}", "0 True"]
