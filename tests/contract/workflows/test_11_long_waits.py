@@ -1,4 +1,6 @@
-"""A wait moves a default deadline, and leaves a named one (clause 11.38)."""
+"""A wait moves a default deadline, and leaves a named one. A timeout of asyncio cannot limit it."""
+
+import asyncio
 
 import pytest
 
@@ -119,3 +121,40 @@ def test_11_38_a_sleeping_call_does_not_revive_its_cancelled_caller(queue):
     task_id = started(queue, lambda _, task: task.call("sleeper", {}))
     run_claimable(queue, cancels, queues=["sleeper"])
     assert (queue.task(task_id).state, queue.task(task_id).deadline) == ("cancelled", 1000 + WEEK)
+
+
+async def asks(task):
+    return await task.ask("boss", "Go?")
+
+
+async def asks_in_timeout(task):
+    async with asyncio.timeout(3_600):
+        return await asks(task)
+
+
+async def asks_in_another_task(task):
+    async with asyncio.timeout(3_600):
+        return await asyncio.create_task(asks(task))
+
+
+@pytest.mark.parametrize(
+    "ask", [asks_in_timeout, asks_in_another_task, lambda task: asyncio.wait_for(asks(task), 3_600)]
+)
+def test_11_12_a_wait_inside_a_timeout_of_asyncio_is_refused(queue, ask):
+    async def handler(_, task):
+        return await ask(task)
+
+    task = queue.task(started(queue, handler))
+    assert (task.state, queue.questions()) == ("failed", [])
+    assert "Pass expires_in" in task.reason
+
+
+def test_11_12_other_timeouts_are_allowed(queue):
+    async def handler(_, task):
+        async with asyncio.timeout(60) as ended:
+            await task.once(str, 1)
+        async with asyncio.timeout(None):
+            await asyncio.wait_for(task.sleep(1), None)
+        return [await asks(task), ended.expired()]
+
+    assert run_to_end(queue, app_of(request=handler)).result == ["yes", False]
