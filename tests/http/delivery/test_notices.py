@@ -191,12 +191,21 @@ def test_14_15_dispatchers_side_by_side_post_each_question_once(firm, open_queue
     assert sorted(chat) == sorted(f"question:{question.task_id}" for question in questions)
 
 
+@pytest.mark.parametrize("options", [{}, {"message_id": "ada@example.org"}])
+def test_14_15_a_notice_has_no_title_unless_somebody_has_given_one(firm, new_site, options):
+    firm.send("request", {"prompt": "My door code is 4711."}, **options)
+    run_claimable(firm, asks, queues=["request"])
+    site = new_site().listen()
+    to_boss(firm, site).run(drain=True)
+    assert [notice["title"] for notice in site.verified()] == [None]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(("operates", "titles"), [(True, ["Mine", "Fix the cart."]), (False, ["Mine", None])])
+@pytest.mark.parametrize(("operates", "titles"), [(True, ["Mine", "Theirs", None]), (False, ["Mine", None, None])])
 def test_14_15_a_token_gets_the_title_of_a_request_that_it_may_read(
     api, firm, open_queue, new_site, monkeypatch, operates, titles
 ):
-    for sender, title in ((open_queue(principal="boss"), "Mine"), (firm, None)):
+    for sender, title in ((open_queue(principal="boss"), "Mine"), (firm, "Theirs"), (firm, None)):
         sender.send("request", {"prompt": "Fix the cart."}, title=title)
         run_claimable(firm, asks, queues=["request"])
     site = new_site().listen()

@@ -16,7 +16,6 @@ import sqlalchemy as sa
 from recovery.errors import NotFound, WrongState
 from recovery.model import states
 from recovery.model.encoding.canonical import NOTICE_PREFIX, canonical_json
-from recovery.model.labels import requests_of
 from recovery.model.messages import Delivery
 from recovery.model.validation import checked_names, checked_text
 from recovery.repositories.sql.common import Sql, among_parameter, is_among
@@ -24,7 +23,7 @@ from recovery.repositories.sql.delivery.replies import DeliverySql, ReplyLeases
 from recovery.repositories.sql.entries import NOTICE
 from recovery.repositories.sql.leases import claimable_rows, state_columns
 from recovery.repositories.sql.lookups import LookupSql
-from recovery.repositories.sql.queries import as_task, stored_tasks
+from recovery.repositories.sql.queries import stored_tasks
 from recovery.repositories.sql.rows import ClaimableRow, NumberedRow, ReplyRow, StoredTaskRow
 from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.backends.sql import unindexed_number
@@ -102,7 +101,8 @@ class NoticeSql(Sql):
         (question,) = self.fetch(StoredTaskRow, stored_tasks(self.tables).where(tasks.c.number == row.number))
         until = deliveries.leases.claim_rows([row], owner, self.settings.delivery_lease_seconds)
         claim = (NOTICE_PREFIX + question.task_id, owner, row.fence + 1, row.attempts + 1)
-        title = requests_of([as_task(question)], LookupSql(self.unit).task).get(question.task_id)
+        request = LookupSql(self.unit).task(question.root_id) if question.root_id else None
+        title = None if request is None else request.title  # A label could quote the request's payload.
         return Delivery(*claim, _payload(question, title, page_url), until, question.queue)
 
     def replay(self, notice_id: str, by: str | None, why: str | None) -> None:
