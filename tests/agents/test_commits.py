@@ -227,29 +227,73 @@ def test_15_22_an_import_from_the_worktree_of_another_task_costs_no_attempt(repo
 
 @on_sqlite
 @pytest.mark.release(part="agents")
-@pytest.mark.parametrize(("origin", "state"), [("shop", "pending"), ("library", "done")])
-def test_15_22_an_earlier_installation_from_the_users_checkout_pauses_the_queue(repo, origin, state):
+@pytest.mark.parametrize("origin", ["shop", "library"])
+def test_15_22_an_earlier_installation_from_any_folder_pauses_the_queue(repo, origin):
     python, link = install_cart(repo)
     link.rename(link.with_suffix(".py")).write_text("TOTAL = 5\n")
     (record := link.with_name("cart-1.dist-info")).mkdir()
     (record / "RECORD").write_text("cart.py,,\n")
     (record / "direct_url.json").write_text(f'{{"dir_info": {{}}, "url": "{(repo.home / origin).as_uri()}"}}')
     task = repo.task("echo broken > src/cart.py", check=f"{python} -c 'import cart'")
-    assert task.state == state
-    if state == "pending":
-        assert (task.attempts, "cart.py instead of the commit" in task.last_error) == (0, True)
-        repo.work(check=f"cp README {link.with_suffix('.py')} && {python} -c 'import cart'")
-        assert "the check has failed" in repo.queue.task(task.task_id).last_error
+    assert (task.state, task.attempts, "cart.py instead of the commit" in task.last_error) == ("pending", 0, True)
+    repo.work(check=f"cp README {link.with_suffix('.py')} && {python} -c 'import cart'")
+    assert "the check has failed" in repo.queue.task(task.task_id).last_error
+
+
+def install_release(link, module, package):
+    """Replace an editable installation by a package from an index."""
+    link.unlink()
+    (link.parent / module).parent.mkdir(parents=True, exist_ok=True)
+    (link.parent / module).write_text("TOTAL = 5\n")
+    (record := link.with_name(f"{package}-1.dist-info")).mkdir()
+    (record / "RECORD").write_text(f"{module},,\n")
+    (record / "METADATA").write_text(f"Name: {package}\n")
 
 
 @on_sqlite
 @pytest.mark.release(part="agents")
-def test_15_22_a_module_with_only_the_same_name_gets_a_warning(repo):
+@pytest.mark.parametrize("prefix", ["", "PYTHONPATH=tests"])
+@pytest.mark.parametrize(("module", "name"), [("cart.py", "cart"), ("firm/cart/__init__.py", "firm.cart")])
+def test_15_22_a_check_of_an_installed_release_pauses_the_queue(repo, module, name, prefix):
+    (repo.folder / "pyproject.toml").write_text('[project]\nname = "Shop.Cart"\n')
+    python, link = install_cart(repo, module)
+    install_release(link, module, "shop_cart")
+    task = repo.task(f"echo 'TOTAL = 6' > src/{module}", check=f"{prefix} {python} -c 'import {name}'")
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert f"imported {link.parent / module} instead of the commit. Set PYTHONPATH" in task.last_error
+    repo.work(check=f"PYTHONPATH=$PWD/src {python} -c 'import {name}; assert {name}.TOTAL == 6'")
+    assert (repo.queue.task(task.task_id).state, repo.read("flags")) == ("done", "--session-id")
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_a_library_may_share_a_modules_name_once_the_project_declares_its_own(repo):
     python, link = install_cart(repo)
-    link.rename(link.with_suffix(".py")).write_text("")
-    task = repo.task("", check=f"{python} -c 'import cart'")
-    assert task.state == "done"
-    assert f"Warning: The check has imported cart from {link.parent}" in repo.queue.logs(task.task_id).output
+    install_release(link, "cart.py", "cart")
+    check = f"{python} -c 'import cart'"
+    task = repo.task("", check=check)
+    assert "[project] name in pyproject.toml" in task.last_error
+    (repo.folder / "pyproject.toml").write_text('[project]\nname = "shop"\n')
+    repo.work(check=check)
+    assert repo.queue.task(task.task_id).state == "done"
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize(("script", "name"), [("rm src/cart.py", "cart"), ("touch src/till.py", "till")])
+def test_15_22_an_installed_module_whose_name_the_task_has_added_or_deleted_fails_the_attempt(repo, script, name):
+    python, link = install_cart(repo)
+    install_release(link, f"{name}.py", name)
+    task = repo.task(script, check=f"{python} -c 'import {name}'")
+    assert (task.attempts, "the check has tested other code" in task.last_error) == (1, True)
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_a_check_may_import_a_copy_that_it_has_made(repo):
+    python, _ = install_cart(repo)
+    task = repo.task("", check=f"sleep 0.1 && cp -r src ~/built && cd ~/built && {python} -c 'import cart'")
+    assert task.state == "done", task.last_error
 
 
 @on_sqlite
@@ -650,9 +694,15 @@ def test_15_23_a_submodule_that_could_not_be_fetched_is_no_change(repo):
 
 @on_sqlite
 @pytest.mark.release(part="agents")
-def test_15_18_a_check_of_only_part_of_the_commit_gets_a_warning(repo):
-    git(repo.folder, "sparse-checkout", "set", "cart")
-    assert "only part of the commit" in repo.queue.logs(repo.task("", check="true").task_id).output
+@pytest.mark.parametrize("option", ["--cone", "--no-cone", "--sparse-index"])
+def test_15_18_a_check_gets_the_whole_commit_of_a_sparse_repository(repo, option):
+    (repo.folder / "billing").mkdir()
+    (repo.folder / "billing/rate").write_text("19\n")
+    repo.commit(repo.folder)
+    git(repo.folder, "sparse-checkout", "set", option, "cart")
+    task = repo.task("test ! -e billing || exit", check='grep 19 billing/rate && test -z "$(git status -s)"')
+    assert (task.state, task.result["changed_files"]) == ("done", [])
+    assert (git(repo.folder, "sparse-checkout", "list"), (repo.folder / "billing").exists()) == ("cart\n", False)
 
 
 @on_sqlite

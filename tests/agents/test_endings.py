@@ -73,7 +73,12 @@ def test_16_3_a_budget_binds_grok(queue, printing, last):
 
 @pytest.mark.parametrize(
     ("agent", "arguments"),
-    [("codex", []), pytest.param("codex-server", [], marks=pytest.mark.slow), ("acp", ["codex-acp"])],
+    [
+        ("codex", []),
+        pytest.param("codex-server", [], marks=pytest.mark.slow),
+        ("acp", ["codex-acp"]),
+        ("acp", ["env", "@scope/codex-acp@1.0"]),
+    ],
 )
 def test_16_9_a_budget_cannot_begin_with_an_agent_that_reports_no_cost(queue, printing, tmp_path, agent, arguments):
     printing("codex")
@@ -87,16 +92,23 @@ def test_16_9_a_budget_cannot_begin_with_an_agent_that_reports_no_cost(queue, pr
     assert not (tmp_path / "starts").exists()
 
 
-def test_16_9_a_later_task_runs_on_such_an_agent_and_is_shown_as_not_counted(queue, printing):
+@pytest.mark.parametrize(("budget_usd", "state"), [(5, "failed"), (None, "done")])
+def test_16_9_a_later_task_runs_on_such_an_agent_only_without_a_budget(queue, printing, tmp_path, budget_usd, state):
     answer = {"type": "item.completed", "item": {"type": "agent_message", "text": "Fine."}}
-    first = queue.send("code", {"prompt": "Fix it."}, budget_usd=5).task_id
+    queue.send("code", {"prompt": "Fix it."}, budget_usd=budget_usd)
     task = work(
         queue, printing("codex", answer, {"type": "turn.completed"}), parent=queue.claim("coder", queues=["code"])
     )
-    assert (task.state, task.budget_usd) == ("done", 5)
-    assert str(queue.explain(first).cost).endswith(
-        "1 run has reported no cost, which is not counted against the budget"
-    )
+    assert (task.state, (tmp_path / "starts").exists()) == (state, state == "done")
+
+
+def test_16_9_such_an_agent_does_not_continue_a_task_that_has_got_a_budget(queue, printing, tmp_path):
+    handler = printing("codex", {"type": "turn.failed", "error": {"message": "It broke."}}, code=1)
+    task_id = work(queue, handler, max_attempts=1).task_id
+    retry_id = queue.retry(task_id, budget_usd=5).task_id
+    Worker(queue, handler).run(once=True)
+    assert "reports no cost" in queue.task(retry_id).reason
+    assert (tmp_path / "starts").read_text() == "started\n"
 
 
 @pytest.mark.parametrize(

@@ -159,9 +159,8 @@ class AgentHandler:
     @release_on_worker_fault(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Run the agent on the task, and return its answer as the task's result."""
-        if not self._profile.reports_cost:
-            with release_on_worker_fault(began=False):
-                refuse_uncounted_budget(self._queue, claim, self._name)
+        if "run" not in checkpoint_of(claim):  # An earlier run is taken over, and only the next one is refused.
+            refuse_uncounted_budget(claim, self._profile, self._name)
         if self._repository is None:
             return self._result_in_folder(payload, claim)
         checkpoint = checkpoint_of(claim)
@@ -518,7 +517,8 @@ def choose_agent(
     options = _allow_options(allow, acp.KINDS) + ([] if mode is None else [f"--mode={mode}"])
     if find_spec("acp") is None:
         raise Misconfigured("--agent acp needs two libraries: pip install agent-client-protocol mcp")
-    profile = replace(acp.PROFILE, reports_cost=Path(arguments[0]).name != "codex-acp")
+    is_codex = any(Path(word).name.partition("@")[0] == "codex-acp" for word in arguments)  # It may follow `npx`.
+    profile = replace(acp.PROFILE, reports_cost=not is_codex)
     return arguments[0], profile, [*options, "--", *arguments]
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from recovery import handlers
 from recovery.agents.coding.conversation import Conversation
 from recovery.agents.coding.profiles import Profile
-from recovery.agents.programs.runs import checkpoint_of, read_stream
+from recovery.agents.programs.runs import read_stream
 from recovery.agents.programs.step_commands import write_json
 from recovery.agents.reports import Report
 from recovery.handlers import Failed
@@ -74,8 +74,9 @@ class Spending:
     def limited(self, arguments: Sequence[str]) -> list[str]:
         """Return the agent's arguments, with the remaining budget added as a spending limit if the agent supports one.
 
-        If the user has set a lower limit, that one stays. Raises Failed if no budget remains.
+        If the user has set a lower limit, that one stays. Raises Failed if no budget remains, or none can apply.
         """
+        refuse_uncounted_budget(self._claim, self._profile, self._name)
         if (cost := self._request_cost()) is None or cost.budget_usd is None:
             return list(arguments)
         if cost.is_spent:
@@ -117,21 +118,16 @@ class Spending:
         return amount
 
 
-def refuse_uncounted_budget(queue: Queue, claim: Claim, agent: str) -> None:
-    """Raise Failed if a request with a budget would begin with this agent, which reports no cost."""
-    if claim.budget_usd is None or "run" in checkpoint_of(claim):
-        return
-    task = queue.task(claim.task_id)
-    while task is not None and task.retry_of is not None:
-        task = queue.task(task.retry_of)
-    if task is not None and task.parent is None:
+def refuse_uncounted_budget(claim: Claim, profile: Profile, agent: str) -> None:
+    """Raise Failed if the task's request has a budget, and this agent reports no cost."""
+    if claim.budget_usd is not None and not profile.reports_cost:
         raise _uncounted_error(agent, claim.budget_usd)
 
 
 def _uncounted_error(agent: str, budget_usd: float) -> Failed:
     return Failed(
-        f"{agent} reports no cost, so a budget of {dollars(budget_usd)} cannot stop it. Send a new task without a "
-        "budget, or to another agent. To limit this one, start its worker with --timeout.",
+        f"{agent} reports no cost, so a budget of {dollars(budget_usd)} cannot stop it. Use another agent, or send a "
+        "new request without a budget. To limit this agent, start its worker with --timeout.",
         retryable=False,
     )
 
