@@ -32,8 +32,8 @@ Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
 Act: TypeAlias = Callable[[Site, Request, Access, dict[str, str]], Awaitable[Response]]
 SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
-FROM_LINK: Final = ".link"
-"""Follows the token in the cookie if a sign-in link has created it, so that it belongs to this session alone."""
+OWN_SECRET: Final = ".link"
+"""Ends a cookie whose secret belongs to one sign-in alone. A cookie that 0.12.0 has set can be a lasting token."""
 SAFE_REDIRECT_PATH: Final = re.compile(
     r"/(tasks|questions|queues|schedules|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII
 )
@@ -92,7 +92,7 @@ class Page:
             access = None
             try:
                 visitor = visitor_of(request)
-                token = request.cookies.get(COOKIE, "").removesuffix(FROM_LINK)
+                token = request.cookies.get(COOKIE, "").removesuffix(OWN_SECRET)
                 access = visitor.access if visitor else await self._service.access_of(token)
                 if access is None:
                     return await self._ask_to_sign_in(request)
@@ -145,19 +145,22 @@ class Page:
         return response
 
     async def login(self, request: Request) -> Response:
-        """Show the sign-in form or, on POST, store its token in a cookie and redirect to the requested page."""
+        """Show the sign-in form or, on POST, begin a session with its token and redirect to the requested page."""
         if request.method == "GET":
             return await self._sign_in_form(request, 200, request.query_params.get("next"), {})
+        service = self._service
         try:
             fields = await read_form(request, SIGNED_OUT_BYTES_MAX)
             token = fields.get("token", "").strip()
             next_path = safe_redirect_path(fields.get("next"))
-            is_valid = await self._service.access_of(token) is not None
+            session = None
+            if await service.access_of(token) is not None:  # A stranger must not take the write lock.
+                session = await service.call(service.runtime.begin_session, token, SIGNED_IN_SECONDS)
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)
-        if not is_valid:
+        if session is None:
             return await self._sign_in_form(request, 403, next_path, fields, is_wrong=True)
-        response = sign_in_response(request, token, next_path)
+        response = sign_in_response(request, session, next_path)
         if typed_texts(fields) and next_path != "/":
             # The browser repeats the POST there. It lacks the CSRF token, so the form comes back with its text.
             response.status_code = 307
@@ -174,17 +177,17 @@ class Page:
         token = await self._service.call(create, name, operates=True, answers=True, expires_in=SIGNED_IN_SECONDS)
         if access := await self._service.access_of(token):
             self._site.linked.add(access.token_id)
-        return sign_in_response(request, token + FROM_LINK)
+        return sign_in_response(request, token)
 
     async def logout(self, request: Request) -> Response:
-        """Sign the user out by deleting the cookie that holds the token. Revoke the token of a sign-in link."""
+        """Sign the user out by ending the session, so that a copy of the cookie is worthless too."""
         try:
             fields = await read_form(request)
             if COOKIE not in request.cookies:  # The first click has deleted it.
                 return redirect(request, login_path(fields.get("next")))
             check_form_token(request, fields)
-            if (cookie := request.cookies.get(COOKIE, "")).endswith(FROM_LINK):
-                await self._service.revoke(cookie.removesuffix(FROM_LINK))
+            if (cookie := request.cookies.get(COOKIE, "")).endswith(OWN_SECRET):
+                await self._service.end_session(cookie.removesuffix(OWN_SECRET))
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)
         response = redirect(request, login_path(fields.get("next")))
@@ -210,8 +213,8 @@ def login_path(next_path: str | None) -> str:
     return "/login" if path == "/" else f"/login?{urlencode({'next': path})}"
 
 
-def sign_in_response(request: Request, token: str, next_path: str = "/") -> Response:
-    """Return a redirect that signs the user in by storing their token in an HttpOnly cookie.
+def sign_in_response(request: Request, session: str, next_path: str = "/") -> Response:
+    """Return a redirect that signs the user in by storing their session's secret in an HttpOnly cookie.
 
     The cookie is SameSite=Lax, so browsers send it with links from other sites, but not with their form posts. GET
     requests must therefore never change anything.
@@ -220,7 +223,7 @@ def sign_in_response(request: Request, token: str, next_path: str = "/") -> Resp
     is_secure = request.url.scheme == "https"
     response.set_cookie(
         COOKIE,
-        token,
+        session + OWN_SECRET,
         max_age=int(SIGNED_IN_SECONDS),
         path=root_of(request) or "/",
         httponly=True,

@@ -60,9 +60,11 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
     Nested values are searched too. Secrets never match.
     """
-    if PRINTED_CALL.fullmatch(wanted) and (call := printed_call(payload, masks_links=False)):
+    if PRINTED_CALL.fullmatch(wanted):
         start = wanted.removesuffix("…")  # A terminal may have cut the line.
-        if call.startswith(start) or call.partition("(")[2].startswith(start):
+        # A masked link would select other tasks too, and an unmasked one could be guessed letter by letter.
+        calls = (printed_call(payload, masks_links=masks_links) for masks_links in (False, True))
+        if all(call.startswith(start) or call.partition("(")[2].startswith(start) for call in calls):
             return True
     return any(
         all(any(map(term.matches, _values_in(payload, term.name))) for term in terms) for terms in _readings(wanted)

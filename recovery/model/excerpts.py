@@ -1,18 +1,20 @@
 """Excerpts of large payloads and results, which lists and the page show in their place (clause 8.24).
 
 An excerpt is JSON of the same shape, so labels, masks and filters work on it unchanged. Short values are kept. A long
-one becomes a string with its size and its start, such as `"<10.0 MB> iVBORw0…"`.
+one becomes a string with its size and its start, such as `"<10.0 MB> iVBORw0…"`. Binary data has only its size.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
 from typing import Any, Final
 
+from recovery.model.encoding.binary import BYTES_KEY
 from recovery.model.encoding.canonical import stored_json
 from recovery.model.messages import FUNCTION_KEY, function_of
 from recovery.model.secrets import masked_start, masked_urls
@@ -22,6 +24,8 @@ BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
 """The size of payloads and results at which a claim, a purge or another batch takes no further task."""
 EXCERPT_CHARACTERS: Final = 16_000
 START_CHARACTERS: Final = 200
+SHORTENED: Final = re.compile(r"(?s)(?P<size><(?P<number>[0-9]+\.[0-9]) (?P<unit>[kM])B>)( .*…)?")
+"""Matches what an excerpt has in place of a long value."""
 EXCERPTS_HEADER: Final = "Recovery-Excerpts"
 """The request header with which the command asks the service for excerpts. An older service ignores it."""
 
@@ -62,12 +66,26 @@ def is_large(text: str) -> bool:
 def excerpt_of(text: str) -> str:
     """Return the excerpt of a payload or result. Both are JSON texts. An object stays one, and keeps its function."""
     value = json.loads(text)
-    excerpt = _shortened(value, EXCERPT_CHARACTERS)
+    excerpt = _shortened(with_sizes(value), EXCERPT_CHARACTERS)
     if isinstance(value, dict) and not isinstance(excerpt, dict):
         excerpt = {"…": excerpt}
     if (function := function_of(value)) is not None:
         excerpt[FUNCTION_KEY] = function
     return stored_json(excerpt)
+
+
+def with_sizes(value: Any) -> Any:
+    """Return a copy of a JSON value in which long binary data is replaced by its size, such as `"<5.0 MB>"`."""
+    if isinstance(value, list):
+        return [with_sizes(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if len(value) > 1 or not isinstance(text := value.get(BYTES_KEY), str) or len(text) <= START_CHARACTERS:
+        return {name: with_sizes(member) for name, member in value.items()}
+    characters: float = len(text)
+    if stored := SHORTENED.fullmatch(text):  # An excerpt of 0.12.0 has the size of the Base64 text.
+        characters = float(stored["number"]) * (1e6 if stored["unit"] == "M" else 1e3)
+    return f"<{size_text(round(characters * 3 / 4))}>"
 
 
 def _shortened(value: Any, characters: int) -> Any:

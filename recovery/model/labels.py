@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 from recovery.model.chunks import ChunkPosition, unchanged_text
 from recovery.model.encoding.display import printable, quoted_text
+from recovery.model.excerpts import SHORTENED, with_sizes
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, QueueStatus, Task
 from recovery.model.secrets import masked, masked_urls
@@ -59,7 +60,7 @@ def label(task: Task | Claim) -> str:
         return task.message_id
     if (text := asked_text(task.payload)) is not None:
         return text
-    data = json.dumps(masked(task.payload, in_links=True), ensure_ascii=False) if task.payload else ""
+    data = json.dumps(masked(with_sizes(task.payload), in_links=True), ensure_ascii=False) if task.payload else ""
     if call := CALL_ID.fullmatch(task.message_id):
         step = f"step {call['step']}" if call["step"] else "named step"
         return shortened(f"{task.queue}: {step}, item {int(call['item']) + 1} {data}")
@@ -99,8 +100,11 @@ def chunks_of(task: Task, position: ChunkPosition) -> str:
 
 
 def printed_argument(value: object) -> str:
-    """Format an argument as a task list shows it: as JSON, shortened if it is long."""
-    text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str | list) else value, ensure_ascii=False)
+    """Format an argument as a task list shows it: as JSON, shortened if it is long. An upload is its size."""
+    value = with_sizes(value[:ARGUMENT_CHARACTERS] if isinstance(value, list) else value)
+    if isinstance(value, str) and (excerpt := SHORTENED.fullmatch(value)):
+        return excerpt["size"]
+    text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str) else value, ensure_ascii=False)
     return shortened(text, ARGUMENT_CHARACTERS)
 
 

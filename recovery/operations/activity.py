@@ -51,6 +51,7 @@ class Activity:
     """
 
     intervals: list[ActivityInterval]
+    as_of: float
     is_estimate: bool = False
 
     @property
@@ -69,7 +70,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     row: Any = Sql(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()
     now, first, last = row
     start = (now // interval_seconds + 1 - count) * interval_seconds
-    result = Activity([ActivityInterval(start + index * interval_seconds) for index in range(count)])
+    result = Activity([ActivityInterval(start + index * interval_seconds) for index in range(count)], now)
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
     slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))

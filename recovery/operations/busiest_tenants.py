@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Sequence
 from functools import cache
 from typing import Final
@@ -12,10 +13,11 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import QueueStatus
 from recovery.model.overview import TenantStatus
-from recovery.repositories.sql.common import Sql, is_among
+from recovery.model.queue_limits import QueueLimit
+from recovery.operations.open_tasks import OpenTasks
+from recovery.repositories.sql.common import is_among
 from recovery.repositories.sql.messages.keys import waits_for_key
 from recovery.repositories.sql.retries.put_off import waiting_since
-from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.sql import unindexed_text
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state
@@ -23,18 +25,19 @@ from recovery.storage.schema import Tables, in_state
 TENANTS_MAX: Final = 5
 
 
-def busiest_tenants(unit: Unit, queues: Sequence[QueueStatus], now: float) -> tuple[TenantStatus, ...]:
-    """Return the first five tenants of each queue with a `per_tenant` limit. This reads the open tasks once."""
+def busiest_tenants(open_tasks: OpenTasks, queues: Sequence[QueueStatus], now: float) -> tuple[TenantStatus, ...]:
+    """Return the first five tenants of each queue that has any. This reads the open tasks again."""
     limits = {
-        status.queue: status.limit
+        status.queue: status.limit or QueueLimit()
         for status in queues
-        if status.limit and status.limit.per_tenant and status.waiting + status.running + status.blocked
+        if status.blocked or (status.waiting + status.running and open_tasks.has_tenants(status.queue))
     }
-    rows = Sql(unit).execute(_busiest(unit.settings.tables), queues=json.dumps(list(limits))).all() if limits else []
+    rows = open_tasks.execute(_busiest(open_tasks.tables), queues=json.dumps(list(limits))).all() if limits else []
+    with_tenants = {row.queue for row in rows if row.tenant is not None}
     tenants = []
-    for row in rows:
+    for row in (row for row in rows if row.queue in with_tenants):
         limit = limits[row.queue]
-        is_at_limit = row.tenant is not None and row.running >= limit.per_tenant
+        is_at_limit = row.tenant is not None and row.running >= (limit.per_tenant or math.inf)
         paused = next((pause.describe(now) for pause in limit.paused_tenants if pause.tenant == row.tenant), None)
         tenants.append(
             TenantStatus(row.queue, row.tenant, row.waiting, row.running, row.oldest_at, is_at_limit, paused)

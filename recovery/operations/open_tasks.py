@@ -49,6 +49,7 @@ class OpenTasks(Sql):
             tasks.c.queue,
             age,
             count.label("open"),
+            sa.func.count(tasks.c.tenant).label("with_tenant"),
             count.filter(is_claimed).label("running"),
             count.filter(is_waiting).label("waiting"),
             count.filter(~is_waiting & has_state(self.tables, states.RETRYING)).label("retrying"),
@@ -70,6 +71,10 @@ class OpenTasks(Sql):
     def claimable(self, queue: str) -> list[Any]:
         """Return a queue's claimable tasks in groups, each with its `age` in units of `STEP_SECONDS`."""
         return [row for row in self.by_queue.get(queue, ()) if row.age is not None]
+
+    def has_tenants(self, queue: str) -> bool:
+        """Return whether any pending or running task of a queue has a tenant."""
+        return any(row.with_tenant for row in self.by_queue.get(queue, ()))
 
     def is_sampled(self, queue: str) -> sa.ColumnElement[bool]:
         """Return the condition for a small, even sample of a queue's claimable tasks."""

@@ -1,5 +1,6 @@
 """Payloads and results of the size of uploads: their limits, their excerpts, and batches that are bounded in bytes."""
 
+import base64
 import hashlib
 import json
 import threading
@@ -10,6 +11,7 @@ import sqlalchemy as sa
 
 from recovery import App, InvalidEnvelope, Message, PayloadCollision, Queue
 from recovery.model.excerpts import LARGE_CHARACTERS, Reading, reading
+from recovery.model.labels import call_of
 from recovery.operations import move
 from recovery.operations.maintenance import purge_tasks
 from recovery.repositories.sql import large_values
@@ -308,3 +310,23 @@ def test_2_4_send_all_stores_long_payloads_in_several_statements_but_in_order_an
     assert len(inserts) == 5
     assert [ack.duplicate for ack in acks] == [user == 3 for user in range(7)]
     assert [claim.payload["user"] for claim in queue.claim_batch("w", 10)] == [3, 0, 1, 2, 4, 5, 6]
+
+
+def binary(size_bytes):
+    return {"recovery:bytes": base64.b64encode(b"\xff" * size_bytes).decode()}
+
+
+@pytest.mark.parametrize(
+    ("image", "shown"),
+    [
+        (lambda: binary(300_000), "<300.0 kB>"),
+        (lambda: binary(3_000), "<3.0 kB>"),
+        (lambda: binary(3), '{"recovery:bytes": "////"}'),
+        (lambda: [binary(300_000), binary(600)], '["<300.0 kB>", "<0.6 kB>"]'),
+        (lambda: {"recovery:bytes": f"<6.7 MB> {'/' * 200}…"}, "<5.0 MB>"),  # As in an excerpt of 0.12.0.
+        (lambda: "x" * 400_000, "<400.0 kB>"),
+    ],
+)
+def test_8_24_a_call_shows_the_real_size_of_an_upload(queue, image, shown):
+    queue.send("default", scan(7, image()))
+    assert call_of(listed(queue)[0]) == f"scan(image={shown}, user=7)"

@@ -161,7 +161,7 @@ def test_8_17_a_refused_form_comes_back_with_its_text(firm, boss):
 
     assert boss.get("/tasks?queue=mail&since=yesterday").status == 422
     assert (text_in(boss, "queue"), text_in(boss, "since")) == ("mail", "yesterday")
-    assert "Write since as an age" in boss.text
+    assert "Write “Received since” as an age" in boss.text
 
     firm.add_schedule("nightly", "0 2 * * *", Message("default", {}))
     firm.run_schedule("nightly")
@@ -185,9 +185,10 @@ def test_8_17_text_outlives_the_sign_in(api, firm, boss, unchanged):
     with unchanged():
         assert "You were signed out" in expired.post(path, do="answer", answer='The "long"\r\none.').text
         assert "unknown, used, revoked or expired" in expired.post("/login", token="wrong").text
-        body = urlencode(expired.hidden | {"token": token})
-        status, _, headers = api.page("/login", body)
-        assert (status, headers["location"]) == (307, path)
+    body = urlencode(expired.hidden | {"token": token})
+    status, _, headers = api.page("/login", body)  # This stores a session.
+    assert (status, headers["location"]) == (307, path)
+    with unchanged():
         renewed = Visitor(api, cookie=headers["set-cookie"].partition(";")[0]).get(path, body)
     assert (text_in(renewed, "answer"), token in renewed.html) == ('The "long"\none.', False)
     assert "boss answered at" in renewed.post(path, answer="The long one.").text

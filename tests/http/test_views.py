@@ -212,7 +212,7 @@ def test_only_an_address_whose_host_is_what_it_seems_is_a_link(api, firm):
     others = "https://a.example@d.example https://\u0430.example http://e.example javascript:alert(1) https://"
     text = f'See ({links[0]}), {links[1]}. "{links[2]}"><evil> {others}'
     started(firm, lambda payload, task: task.ask("boss", text))
-    quote = re.search("<blockquote.*?>(.*)</blockquote>", Visitor(api, "boss").get("/").html)[1]
+    quote = re.search("<blockquote.*?>(.*)</blockquote>", Visitor(api, "boss", answers=True).get("/").html)[1]
     assert [html.unescape(link) for link in re.findall('href="(.*?)"', quote)] == links
     assert re.findall("<b>(.*?)</b>", quote) == ["a.example", "b.example", "c.example"]
     assert html.unescape(re.sub("<[^>]*>", "", quote)) == text

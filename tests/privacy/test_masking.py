@@ -12,6 +12,7 @@ from pydantic import SecretStr, TypeAdapter
 
 import recovery
 from recovery import App, InvalidEnvelope, Queue, handlers
+from recovery.model.secrets import masked_urls
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread, Visitor
 
@@ -213,3 +214,31 @@ def test_8_21_a_steps_label_is_masked_before_it_is_shortened(open_queue):
     run_claimable(queue, app)
     (step,) = queue.explain(task_id).steps
     assert step.label == "Read postgresql://reports:***@db.test/shop"
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("https://hunter2@host/repo.git", "https://***@host/repo.git"),
+        ("git+HTTPS://hunter2:x-oauth-basic@host/a@v1", "git+HTTPS://***@host/a@v1"),
+        ("wss://hunter2:@host", "wss://***@host"),
+        ("https://host/?next=%2Fa%3Fb%3D1%26token%3Dhunter2&c=2", "https://host/?next=***&c=2"),
+        ("https://host/?state=token%3dhunter2", "https://host/?state=***"),
+        ("https://host/?url=https%3A%2F%2Fhunter2%40host", "https://host/?url=***"),
+        ("https://host/?next=%252Fa%253Fsig%253Dhunter2", "https://host/?next=***"),
+        ("https://host/?state=%7B%22token%22%3A%22hunter2%22%7D", "https://host/?state=***"),
+        ("https://host/?next=%2Fa%3Fpage%3D2&to=ada%40example.org", None),
+        ("https://host/@ada and https://host,ada@example.org", None),
+        ("ssh://git@host/repo.git or postgresql://shop@host/shop", None),
+    ],
+)
+def test_8_21_a_token_is_masked_before_the_host_and_inside_a_parameter(url, shown):
+    assert masked_urls(url) == (shown or url)
+    assert masked_urls(shown or url) == (shown or url)
+
+
+def test_8_21_a_search_cannot_guess_a_token_letter_by_letter(open_queue):
+    queue = open_queue(principal="shop")
+    queue.send("default", {"recovery:function": "clone", "url": "https://hunter2@host"})
+    searches = ('clone(url="https://…', 'clone(url="https://h…', 'clone(url="https://x…', "https://hunter2@host")
+    assert [len(queue.tasks(argument=search)) for search in searches] == [1, 0, 0, 1]

@@ -264,14 +264,14 @@ def pause(*, name: QueueName, tenant: OneTenant = None, by: By = None, why: Why 
     print(f"paused  {subject}  To resume: {suggested('unpause', name, tenant=tenant)}")
 
 
-def unpause(*, name: QueueName, tenant: OneTenant = None, by: By = None, database: Database) -> None:
+def unpause(*, name: QueueName, tenant: OneTenant = None, by: By = None, why: Why = None, database: Database) -> None:
     """Let workers claim tasks from QUEUE again.
 
     This also ends automatic pauses, such as after repeated failures. Tasks that were delayed by such a pause can be
     claimed right away. A tenant that was paused with --tenant or whole_tenant=True needs --tenant here too.
     """
     with database.open() as queue, reading(Reading.EXCERPTS):
-        was_paused = queue.unpause(name, by, tenant=WHOLE_QUEUE if tenant is None else tenant)
+        was_paused = queue.unpause(name, by, why, tenant=WHOLE_QUEUE if tenant is None else tenant)
         remaining = [paused_tenants_in(status) for status in queue.queues(with_ended=False) if status.queue == name]
     subject = _paused_subject(name, tenant)
     print(f"unpaused  {subject}" if was_paused else f"{subject} was not paused.")

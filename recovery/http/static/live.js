@@ -80,6 +80,15 @@ window.addEventListener("pageshow", (event) => {
   if (event.persisted && document.querySelector("#live input[name=nonce]")) location.reload();
 });
 
+// Back loads the Send form anew, and the browser restores its text. With its first nonce, that text is a duplicate.
+window.addEventListener("pageshow", () => {
+  const nonce = document.querySelector("#send [name=nonce]");
+  if (!nonce) return;
+  const isBack = performance.getEntriesByType("navigation")[0]?.type === "back_forward";
+  if (isBack && history.state?.nonce) nonce.value = history.state.nonce;
+  history.replaceState({ nonce: nonce.value }, "");
+});
+
 // On a phone, the filters would fill the first screen.
 document.addEventListener("DOMContentLoaded", () => {
   if (matchMedia("(max-width: 44rem)").matches) document.querySelector("#filters:not([data-refused])")?.removeAttribute("open");

@@ -47,7 +47,8 @@ async def send(site: Site, request: Request, access: Access, fields: dict[str, s
     if not to:
         raise Problem(422, "The queue is missing. Enter its name.", "to")
     # Submitting the same form twice is a duplicate. If the user goes back and edits it, it is a new task.
-    message_id = fields.get("message_id", "").strip() or content_hash(json.dumps(fields, sort_keys=True))[:24]
+    content = json.dumps(fields | {"form": ""}, sort_keys=True)  # The CSRF token changes with each sign-in.
+    message_id = fields.get("message_id", "").strip() or content_hash(content)[:24]
     message = {"to": to, "message_id": message_id, "payload": _payload(fields)}
     message["title"] = fields.get("title", "").strip() or None
     envelope = envelope_of(message, replace(access, sends_to=(to,)) if access.token_id in site.linked else access)

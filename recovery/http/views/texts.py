@@ -13,6 +13,7 @@ from markupsafe import Markup, escape
 
 from recovery import system
 from recovery.model.encoding.display import escape_multiline
+from recovery.model.excerpts import with_sizes
 from recovery.model.messages import Task
 from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, KEY_HELD, WILL_EXPIRE, Concern, FailureGroup
 from recovery.model.secrets import MASK, masked, masked_urls
@@ -120,7 +121,7 @@ def prose_and_json(value: Any, key: str) -> tuple[str, str]:
     With `key="prompt"`, for example, the text is the prompt and the JSON holds all other fields.
     """
     prose = ""
-    value = masked(value, in_links=True)
+    value = masked(with_sizes(value), in_links=True)
     if isinstance(value, str) and value:
         return value, ""
     if isinstance(value, dict) and isinstance(value.get(key), str) and value[key]:

@@ -133,7 +133,7 @@ def overview(
         tuple(large),
         jobs[:JOBS_MAX],
         has_more_jobs=len(jobs) > JOBS_MAX,
-        tenants=busiest_tenants(unit, queues, facts.now) if with_tenants else (),
+        tenants=busiest_tenants(workload.open, queues, facts.now) if with_tenants else (),
     )
 
 

@@ -80,7 +80,12 @@ RERUNS: Final = "reruns:"
 `attempt` is their number from `claimed_at` to `ended_at`, and `reason` is the id of the last one.
 """
 UNPAUSE: Final = "unpause:"
-"""A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
+"""A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses.
+
+Its `owner`, `reason` and `ended_at` are those of the last one.
+"""
+UNPAUSE_TENANT: Final = "unpause_tenant:"
+"""A subject prefix, followed by a queue and a tenant as JSON, for the same kind of entry about one tenant."""
 
 
 class EntryKind(StrEnum):

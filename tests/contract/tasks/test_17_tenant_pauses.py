@@ -373,6 +373,7 @@ def test_17_13_the_overview_lists_the_tenants_with_the_most_waiting_tasks(queue,
     assert [(status.tenant, status.waiting) for status in overview.tenants] == [
         *zip("abcde", (9, 8, 7, 6, 5), strict=True),
         (None, 1),
+        ("x", 20),
     ]
     first, second, *_ = overview.tenants
     assert (first.running, first.oldest_at, first.is_at_limit, first.paused) == (2, clock.now - 3, True, None)
@@ -384,6 +385,15 @@ def test_17_13_the_overview_lists_the_tenants_with_the_most_waiting_tasks(queue,
     )
     assert overview.count_other_paused(overview.queues[0]) == 2
     assert queue.overview(sender="shop").tenants == ()
+
+
+def test_17_13_a_queue_without_a_limit_lists_its_tenants_if_it_has_any(queue):
+    send(queue, "abb-", "mixed")
+    send(queue, "--", "plain")
+    for _ in range(2):
+        queue.send("keyed", {}, key="k")
+    listed = [(status.queue, status.tenant, status.waiting, status.is_at_limit) for status in queue.overview().tenants]
+    assert listed == [("mixed", "b", 2, False), ("mixed", "a", 1, False), ("mixed", None, 1, False)]
 
 
 def test_17_1_patch_adds_limits_and_put_replaces_them_but_neither_ends_a_pause(queue, api):  # noqa: F811

@@ -1,17 +1,29 @@
 """Opens the page in a browser, checks what it shows, and presses its buttons."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from shutil import which
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from tests.plugins.browser import chromium
+from tests.plugins.web_servers import serving
 
 CUT_OFF = """[...document.querySelectorAll("body *:not(svg *, thead, thead *, .unseen)")].filter((box) =>
     box.checkVisibility() && (box.getBoundingClientRect().right > innerWidth + 1
     || (!box.matches("input, select") && box.clientWidth && box.scrollWidth > box.clientWidth + 1))
 ).map((box) => box.outerHTML.slice(0, 100))"""
+NGINX = """
+daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
+http {
+    access_log off;
+    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+    server { listen ADDRESS; location /jobs/ { proxy_pass SERVICE/; proxy_set_header X-Forwarded-Proto $scheme; } }
+}
+"""
 
 
 @pytest.fixture
@@ -53,3 +65,19 @@ def press(page, button, why=None):
     if why:
         page.get_by_role("textbox", name="Reason (").fill(why)
     page.get_by_role("button", name=f"{button} now").click()
+
+
+def forget_refusals(page):
+    """Chromium logs the status of each refused form as an error."""
+    page.errors[:] = [error for error in page.errors if not re.search("status of 4(03|09|22)", str(error))]
+
+
+@contextmanager
+def behind_nginx(folder, service_url):
+    """Yield the URL under which nginx serves a service."""
+    program = which("nginx") or which("nginx", path="/usr/sbin")
+    assert program, "Install nginx. On Debian: apt-get install nginx-light"
+    (folder / "nginx.in").write_text(NGINX.replace("SERVICE", service_url))
+    script = f"sed s/ADDRESS/{{address}}/ nginx.in > nginx.conf && exec {program} -e stderr -p . -c nginx.conf"
+    with serving(folder, ("sh", "-c", script)) as address:
+        yield f"http://{address}/jobs"

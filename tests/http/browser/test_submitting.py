@@ -2,29 +2,18 @@
 
 import re
 from collections import Counter
-from contextlib import contextmanager
-from shutil import which
 
 import pytest
 from playwright.sync_api import expect
 
 from recovery import Message, Queue
-from tests.http.browser.browsing import in_thread, look
+from tests.http.browser.browsing import behind_nginx, forget_refusals, in_thread, look
 from tests.http.browser.browsing import page as page
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.plugins.service import Api, ApiInThread
 from tests.plugins.steps import started
-from tests.plugins.web_servers import serving
 
 pytestmark = [pytest.mark.release(part="web"), pytest.mark.long_module]
-NGINX = """
-daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
-http {
-    access_log off;
-    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
-    server { listen ADDRESS; location /jobs/ { proxy_pass SERVICE/; proxy_set_header X-Forwarded-Proto $scheme; } }
-}
-"""
 
 
 def forms_in_templates():
@@ -189,22 +178,6 @@ def answer_after_signing_in_again(page, url, queue):
     forget_refusals(page)
 
 
-def forget_refusals(page):
-    """Chromium logs the status of each refused form as an error."""
-    page.errors[:] = [error for error in page.errors if not re.search("status of 4(03|09|22)", str(error))]
-
-
-@contextmanager
-def behind_nginx(folder, service_url):
-    """Yield the URL under which nginx serves a service."""
-    program = which("nginx") or which("nginx", path="/usr/sbin")
-    assert program, "Install nginx. On Debian: apt-get install nginx-light"
-    (folder / "nginx.in").write_text(NGINX.replace("SERVICE", service_url))
-    script = f"sed s/ADDRESS/{{address}}/ nginx.in > nginx.conf && exec {program} -e stderr -p . -c nginx.conf"
-    with serving(folder, ("sh", "-c", script)) as address:
-        yield f"http://{address}/jobs"
-
-
 @on_sqlite
 def test_8_17_every_form_is_double_clicked(page, database_url):
     with ApiInThread(database_url) as api:
@@ -247,7 +220,7 @@ def test_8_17_a_refused_form_keeps_its_text_and_says_why(page, database_url):
         look(page)
 
         page.goto(f"{api.url}/tasks?since=yesterday")
-        expect(page.get_by_role("alert")).to_contain_text("Write since as")
+        expect(page.get_by_role("alert")).to_contain_text("Write “Received since” as")
         look(page)
         page.get_by_label("Received since").fill("1d")
         page.get_by_role("button", name="Show").click()

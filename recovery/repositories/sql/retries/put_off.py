@@ -11,9 +11,11 @@ from functools import cache
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.encoding.canonical import canonical_json
 from recovery.model.exchange import Declined, Unpauses
+from recovery.model.validation import safe_text
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.entries import TASK, UNPAUSE, EntryKind, of_last_attempt
+from recovery.repositories.sql.entries import TASK, UNPAUSE, UNPAUSE_TENANT, EntryKind, TimedEntryRow, of_last_attempt
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -23,13 +25,17 @@ from recovery.storage.schema import Tables, in_state
 class PutOffSql(Sql):
     """Ends the pauses that workers have begun, and frees the tasks that those have put off."""
 
-    def count_unpause(self, queue: str, by: str | None) -> None:
-        """Tell a queue's workers to end their own pauses, by incrementing a counter that they poll."""
+    def count_unpause(self, queue: str, tenant: str | None, by: str | None, why: str | None) -> None:
+        """Record an unpause. For a whole queue, this tells its workers to end their own pauses: they poll the count."""
         journal = self.tables.journal
-        key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
-        entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
+        key = _unpause_key(queue, tenant)
+        entry = {"owner": by or "", "reason": safe_text(why or ""), "claimed_at": NOW, "ended_at": NOW}
         self.execute(self.backend.insert_new(journal, *key).values(**key, **entry, attempt=0))
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
+
+    def last_unpause(self, queue: str, tenant: str | None) -> TimedEntryRow | None:
+        """Return the entry that says who last unpaused a queue, or one of its tenants, and why."""
+        return self.fetch_first(TimedEntryRow, sa.select(self.tables.journal).filter_by(**_unpause_key(queue, tenant)))
 
     def free(self, queue: str) -> bool:
         """Make tasks claimable now if they were postponed because their function kept failing.
@@ -64,6 +70,11 @@ class PutOffSql(Sql):
             (journal.c.kind == EntryKind.FUNCTION_PAUSED.value) | (journal.c.reason == states.NOT_STARTED),
         )
         self.connection.execute(previous, [{"task": row.number, "previous_fence": row.fence - 1} for row in rows])
+
+
+def _unpause_key(queue: str, tenant: str | None) -> dict[str, int | str]:
+    subject = UNPAUSE + queue if tenant is None else UNPAUSE_TENANT + canonical_json([queue, tenant])
+    return {"number": 0, "subject": subject, "fence": 0}
 
 
 @cache
