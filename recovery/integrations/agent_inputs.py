@@ -16,7 +16,8 @@ from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import field_names, is_mapped
 from recovery.model.messages import Claim
 from recovery.model.secrets import is_secret
-from recovery.model.workflows.once_arguments import HASHED_VALUES_MAX, hash_values
+from recovery.model.workflows.once_arguments import HASHED_VALUES_MAX, Input, hash_values
+from recovery.model.workflows.step_inputs import ComparedInputs, DataObjects, attributes_of, uncompared_fields
 
 CONVERSATION_PARTS: Final = ("user-prompt", "text", "tool-call", "tool-return")
 
@@ -24,10 +25,15 @@ CONVERSATION_PARTS: Final = ("user-prompt", "text", "tool-call", "tool-return")
 class RunInputs:
     """The hashes of a run's `deps`, history and instructions. Create this before a tool can change them."""
 
-    def __init__(self, deps: object, history: Sequence[ModelMessage]) -> None:
+    def __init__(self, deps: object, history: Sequence[ModelMessage], objects: DataObjects) -> None:
         fields = _fields_of(deps)
-        named = {"deps": deps} if fields is None else {f"deps.{name}": value for name, value in fields.items()}
-        self._deps = {name: _hashed(value) for name, value in named.items()}
+        self._released_hashes = {name: _hashed(value) for name, value in _by_name(deps, fields).items()}
+        """The hashes that release 0.12.0 stores and compares."""
+        if objects.is_own(deps):  # Its attributes are the tools' arguments, even if there is a client among them.
+            fields = _public(attributes_of(deps))
+        ignored = uncompared_fields(deps)
+        compared = fields and {name: value for name, value in fields.items() if name not in ignored}
+        self._deps = ComparedInputs(_by_name(deps, compared), objects, are_deps=True)
         self._messages = [_hashed(list(_said_in(message))) for message in history]
         self._instructions: str | None = None
 
@@ -40,7 +46,8 @@ class RunInputs:
         """Return the hashes to store with a step. `message_count` limits the history to its first messages."""
         messages = self._messages[:message_count]
         history = [len(messages), content_hash("".join(messages))[:8]]
-        return {**self._deps, "message_history": history, "instructions": self._instructions}
+        others = {"fields": self._deps.fingerprints, "message_history": history, "instructions": self._instructions}
+        return self._released_hashes | others
 
     def difference_from(self, stored: dict[str, Any]) -> str | None:
         """Name an input that differs from the stored one.
@@ -48,7 +55,13 @@ class RunInputs:
         A history may have grown, as by the run's own messages. A deploy may have added or removed a field of `deps`.
         """
         current = self.as_json(message_count=stored["message_history"][0])
-        return next((name for name in current if name in stored and current[name] != stored[name]), None)
+        differing = [name for name in current if name in stored and current[name] != stored[name]]
+        if "fields" not in stored:
+            return next(iter(differing), None)
+        others = (name for name in differing if name in ("message_history", "instructions"))
+        shared = {name: each for name, each in stored["fields"].items() if name in self._deps.fingerprints}
+        has_same_json = all(name in self._released_hashes and name not in differing for name in shared)
+        return self._deps.difference(shared, has_same_json=has_same_json) or next(others, None)
 
 
 class DepsAttributes:
@@ -60,9 +73,10 @@ class DepsAttributes:
         names = [] if is_mapped(type(deps)) else field_names(deps) or _data_attributes(deps)
         # Each attribute is an input of its own, so that the others, such as the time, may differ in a replay.
         self._attributes = {name: {name: getattr(deps, name, None)} for name in names}
-        self.inputs: dict[str, object] = {f"deps.{name}": holder for name, holder in self._attributes.items()}
+        values: dict[str, object] = {f"deps.{name}": holder for name, holder in self._attributes.items()}
         if isinstance(deps, Collection) or not self._attributes:
-            self.inputs["deps"] = deps
+            values["deps"] = deps
+        self.inputs = {name: Input(name, value) for name, value in values.items()}
 
     def read(self) -> None:
         """After the step's function, copy the attributes that it has assigned into the inputs."""
@@ -74,6 +88,10 @@ class DepsAttributes:
         for name, holder in self._attributes.items():
             if holder[name] is not getattr(self._deps, name, None):
                 setattr(self._deps, name, holder[name])
+
+
+def _by_name(deps: object, fields: dict[str, object] | None) -> dict[str, object]:
+    return {"deps": deps} if fields is None else {f"deps.{name}": value for name, value in fields.items()}
 
 
 def _data_attributes(value: object) -> list[str]:
@@ -101,6 +119,7 @@ def _said_in(message: ModelMessage) -> Iterator[object]:
 
 
 def _hashed(value: object) -> str:
+    """Hash a message, or a field of `deps` as release 0.12.0 does. Stored hashes depend on this."""
     return hash_values(islice(_values_in(value), HASHED_VALUES_MAX))
 
 
@@ -132,5 +151,8 @@ def _fields_of(part: object) -> dict[str, object] | None:
     """Return the public fields of a dataclass or a model, except secrets, which may be rotated. Otherwise None."""
     if type(part) is Claim or is_mapped(type(part)) or (names := field_names(part)) is None:
         return None
-    values = {name: getattr(part, name, None) for name in names if not name.startswith("_")}
-    return {name: value for name, value in values.items() if not is_secret(name, value)}
+    return _public({name: getattr(part, name, None) for name in names})
+
+
+def _public(fields: dict[str, object]) -> dict[str, object]:
+    return {name: value for name, value in fields.items() if not (name.startswith("_") or is_secret(name, value))}

@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.encoding.canonical import content_hash
+from recovery.model.workflows.agent_steps import AgentReplay
 from recovery.model.workflows.input_changes import Snapshot
 from recovery.model.workflows.stored_steps import KEEP_IF_SAME, StoredSteps
 from recovery.storage.log import warn_once
@@ -37,6 +38,7 @@ try:
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.durable_exec import DurableOperationId, JournalCallableOperationBackend
 
+    from recovery.integrations.agent_defaults import made_defaults, restore_defaults
     from recovery.integrations.agent_inputs import DepsAttributes, RunInputs, content_of
     from recovery.integrations.agent_verdicts import REJECTIONS, Verdict
 except ImportError as error:
@@ -61,7 +63,8 @@ PROMPT_REMEDY: Final = (
 )
 OTHER_INPUT: Final = "The agent's run differs from its stored one in its {name}"
 INPUT_REMEDY: Final = (
-    f"Code between steps runs again, so read what can vary with task.once, and put a key in a SecretStr. {KEEP_IF_SAME}"
+    "Code between steps runs again, so read what can vary with task.once. What may vary belongs in a SecretStr or a "
+    f"field(compare=False). {KEEP_IF_SAME}"
 )
 SAME_INPUTS: Final = (
     "The agent {name!r} runs several times with the same prompt, and no JSON value or row in its deps tells those runs "
@@ -142,7 +145,8 @@ class _AgentRun:
 
     async def begin(self) -> None:
         """Find the stored run by its prompt, or begin a new one. Fail rather than mix up two runs."""
-        steps = handlers.current_steps()
+        steps = _replay()
+        await steps.load()
         prompt = self.context.prompt or ()
         parts = [prompt] if isinstance(prompt, str) else prompt
         digest = hashlib.sha256(b"\0".join(map(content_of, parts))).hexdigest()[:8]
@@ -151,7 +155,7 @@ class _AgentRun:
         ledger = _ledger()
         ledger.run_counts[kind] += 1
         self.name = f"{kind} {ledger.run_counts[kind]}"
-        self.load(await steps._names_ahead())
+        self.load(steps.stored.names_ahead())
         starts = {name for name in self.stored_names if name.endswith(": start") and name.rsplit(" ", 3)[0] == agent}
         if starts and f"{self.name}: start" not in starts:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
@@ -162,7 +166,7 @@ class _AgentRun:
         async def _mark(_name: str) -> object:  # The function's name is part of the stored step.
             return start
 
-        if (first := await steps.named(f"{self.name}: start").once(_mark, self.name)) is None:
+        if (first := await steps.take(f"{self.name}: start", partial(_mark, self.name))) is None:
             return
         if first["content"] != start["content"]:
             _fail(OTHER_PROMPT, PROMPT_REMEDY)
@@ -191,7 +195,7 @@ class _AgentRun:
         errors: list[ModelAPIError] = []
         deps = DepsAttributes(self.context.deps if is_tool_call else None)
 
-        async def agent_step(_name: str) -> str | handlers.Unstored:
+        async def agent_step(_name: str) -> object:
             handlers.inside_step.set(NOT_MARKED)
             if is_tool_call:
                 return _as_text(await self._call_tool(body, deps))
@@ -204,8 +208,7 @@ class _AgentRun:
                 return handlers.Unstored()
 
         label = f"the tool {self.tool_name!r}" if is_tool_call else f"the agent's {step_name.rpartition(': ')[2]}"
-        steps = handlers.current_steps().named(step_name)._labelled(label, deps.inputs)
-        text = await steps.once(agent_step, step_name)
+        text = await _replay().take(step_name, partial(agent_step, step_name), label, deps.inputs)
         if is_stored:
             deps.write()
         self.has_unstored_error = bool(errors)
@@ -253,11 +256,22 @@ class _AgentRun:
         """Record that this turn's output was rejected, and that no stored verdict has confirmed that."""
         self.doubted_turn = self.turn
 
+    async def keep_defaults(self, output: object) -> None:
+        """Store what a `default_factory` has put into an output, such as an id, or else restore it."""
+        if not (made := made_defaults(output)):
+            return
+        self.counts[self.turn, "defaults"] += 1
+        name = f"{self.name}: defaults {self.turn}.{self.counts[self.turn, 'defaults']}"
+        if _stored_steps().number_of(name) is not None:
+            if not restore_defaults(output, json.loads(await _replay().take(name, partial(_mark, name)))):
+                _fail(OTHER_VERDICT, VERDICT_REMEDY)
+        elif not (self.is_replaying and _stored_steps().names_ahead()):
+            await _replay().record(name, partial(_mark, name), _as_text(made))
+
     async def validated(self, output: Any, output_context: Any, validate: Callable[[], Awaitable[Any]]) -> Any:
         """Run the output function and the validators, but accept or reject as they did the first time."""
         self.counts[self.turn, "verdict"] += 1
         name = f"{self.name}: verdict {self.turn}.{self.counts[self.turn, 'verdict']}"
-        steps = handlers.current_steps().named(name)
         verdict = Verdict(output, output_context)
         stored = _stored_steps().peek(name)
         # Earlier releases ran an output function in each replay, and may have stored too little to skip it.
@@ -269,7 +283,7 @@ class _AgentRun:
             if verdict.differs_from(first):
                 return self._settle(name, verdict, first)
         elif not (self.is_replaying and _stored_steps().names_ahead()):
-            await steps._record(partial(_mark, name), _as_text(verdict.as_json()))
+            await _replay().record(name, partial(_mark, name), _as_text(verdict.as_json()))
         elif verdict.rejection:
             self.notice_rejection()
         if verdict.rejection:
@@ -278,21 +292,22 @@ class _AgentRun:
 
     async def _output_once(self, name: str, verdict: Verdict, validate: Callable[[], Awaitable[Any]]) -> Any:
         """Run an output function and store its verdict, or else repeat the stored one."""
-        steps = handlers.current_steps().named(name)._labelled("the agent's output function")
         if _stored_steps().number_of(name) is not None:
             return self._repeat(verdict, await _stored_verdict(name))
-        replay = steps._run.replay
+        replay = _replay()
         deps = DepsAttributes(self.context.deps)
-        before = Snapshot(deps.inputs)
-        with replay.writes.enclosing_step():
+        before = Snapshot(deps.inputs, replay.data_objects)
+        with replay.enclosing_step():
             await verdict.decide(validate)
         deps.read()
         if not (self.is_replaying and _stored_steps().names_ahead()):
             stored = verdict.as_json()
-            if len(_as_text(_as_text(stored)).encode()) > replay.settings.json_bytes_max:
+            if len(_as_text(_as_text(stored)).encode()) > replay.json_bytes_max:
                 stored = {}
             is_lost = before.has_changed() or not ("output" in stored or "retry" in stored)
-            await steps._record(partial(_mark, name), _as_text(stored), has_lost_changes=is_lost)
+            await replay.record(
+                name, partial(_mark, name), _as_text(stored), "the agent's output function", is_lossy=is_lost
+            )
         elif verdict.rejection:
             self.notice_rejection()
         if verdict.rejection:
@@ -448,12 +463,12 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
         if not self.in_durable_context:
             return await super().wrap_run(ctx, handler=handler)
         try:
-            steps = handlers.current_steps()
+            steps = _replay()
         except Misconfigured as error:
             raise handlers.Failed(f"A durable agent needs steps. {error}", retryable=False) from None
         if handlers.inside_step.get() is not None:
             return await super().wrap_run(ctx, handler=handler)
-        run = _AgentRun(self.name, ctx, RunInputs(ctx.deps, ctx.messages))
+        run = _AgentRun(self.name, ctx, RunInputs(ctx.deps, ctx.messages, steps.data_objects()))
         _agent_runs().append(run)
         try:
             await run.begin()
@@ -461,14 +476,14 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
                 return run.end(await super().wrap_run(ctx, handler=handler))
             except Exception as error:
                 if run.has_unstored_error:  # A handler that caught it would take a path that no replay could follow.
-                    steps._run.replay.fail(error)
+                    steps.fail(error)
                 if run.effect_turn == run.turn or not isinstance(error, UnexpectedModelBehavior):
                     raise
                 rejection = error
             run.check_rejection()
             # Otherwise every attempt would replay the same unusable response.
-            await steps.named(name := run.model_step() + REJECTED).once(_mark, name)
-            steps._run.replay.is_last_attempt = name not in run.rejections and run.is_out_of_attempts()
+            await steps.take(name := run.model_step() + REJECTED, partial(_mark, name))
+            steps.set_last_attempt(is_last=name not in run.rejections and run.is_out_of_attempts())
             raise rejection
         finally:
             _agent_runs().remove(run)
@@ -512,6 +527,8 @@ class Durable(durable_exec.BaseDurabilityCapability[Any]):
             return await process()
         (run,) = _current_run()
         run.notice_output(ctx.messages)
+        if not output_context.has_function:
+            await run.keep_defaults(output)
         if output_context.has_function or getattr(ctx.agent, "_output_validators", True):
             return await run.validated(output, output_context, process)
         try:
@@ -540,8 +557,7 @@ def _as_text(value: object, default: Callable[[object], str] | None = None) -> s
 
 def _fail(summary: str, details: str) -> NoReturn:
     """Fail the task permanently, in a way that neither the agent nor the handler can catch."""
-    fail: Callable[[BaseException], NoReturn] = handlers.current_steps()._run.replay.fail
-    fail(handlers.Failed(summary, details, retryable=False))
+    _replay().fail(handlers.Failed(summary, details, retryable=False))
 
 
 async def _mark(_name: str) -> None:
@@ -550,21 +566,22 @@ async def _mark(_name: str) -> None:
 
 async def _stored_verdict(name: str) -> dict[str, Any]:
     """Replay a verdict. The steps that the output function or the validators once took before it count as replayed."""
-    steps = handlers.current_steps()
-    with steps._run.replay.guarded():
-        _stored_steps().skip_to(name)
-    verdict: dict[str, Any] = json.loads(await steps.named(name).once(_mark, name))
+    _replay().skip_to(name)
+    verdict: dict[str, Any] = json.loads(await _replay().take(name, partial(_mark, name)))
     return verdict
 
 
+def _replay() -> AgentReplay:
+    replay: AgentReplay = handlers.current_steps()._for_agents()
+    return replay
+
+
 def _stored_steps() -> StoredSteps:
-    stored: StoredSteps = handlers.current_steps()._run.replay.stored
-    return stored
+    return _replay().stored
 
 
 def _agent_runs() -> list[_AgentRun]:
-    runs: list[_AgentRun] = handlers.current_steps()._run.replay.agent_runs
-    return runs
+    return _replay().runs
 
 
 def _current_run() -> list[_AgentRun]:
@@ -573,7 +590,7 @@ def _current_run() -> list[_AgentRun]:
 
 
 def _ledger() -> _Ledger:
-    return _ledgers.setdefault(handlers.current_steps()._run.replay, _Ledger())
+    return _ledgers.setdefault(_stored_steps(), _Ledger())
 
 
 class _StepBackend(JournalCallableOperationBackend[object]):

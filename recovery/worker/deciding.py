@@ -91,7 +91,10 @@ class Decider:
         contexts.report_dropped_errors(attempt, error)
         if attempt.steps.replay is not None:
             update = ending.update or Update(attempt.claim, Action.RENEW)  # A lost claim's notes are discarded.
-            update.notes = attempt.steps.replay.notes(raised, None if update.is_wrapped else update.failed_step)
+            notes = attempt.steps.replay.notes(raised, None if update.is_wrapped else update.failed_step)
+            update.notes = [*(update.notes or ()), *notes]
+        if error is not None and ending.update is not None:
+            endings.mark_damage(ending.update, error)
         attempt.add_reports_to(ending)
         if attempt.interrupts.stack is not None and not attempt.interrupts.is_stack_stored:
             ending.update = ending.update or Update(attempt.claim, Action.RENEW)  # Store it even if the claim was lost.

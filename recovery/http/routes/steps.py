@@ -6,6 +6,7 @@ function runs in the worker.
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -184,7 +185,7 @@ NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in OWN_NOTES]
 NOTE_FIELDS: Final[Fields] = {
     "step": checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=NUMBER_MAX)).required(),
     "kind": Field({"enum": NOTE_KINDS}).required(),
-    "name": Field(KEY).described("With `adopted`."),
+    "name": Field(STRING).described("With `adopted`: the step's name. With `result_types`: the types, as JSON."),
 }
 
 
@@ -193,6 +194,8 @@ def _read_note(item: object, name: str, context: Context) -> StepNote:
         raise Problem(422, f"{name} must have objects whose kind is one of {', '.join(NOTE_KINDS)}.", name)
     values = read_strictly(NOTE_FIELDS, item, context)
     step_name = checked_text(values.get("name"), "name") if values["kind"] == Note.ADOPTED else None
+    if values["kind"] == Note.TYPES:
+        step_name = _read_facts(values.get("name"), "name", context)
     return StepNote(values["step"], Note(values["kind"]), step_name)
 
 
@@ -246,14 +249,17 @@ def begin_once(
     )
 
 
-def _read_changes(value: object, name: str, context: Context) -> str:
+def _read_facts(value: object, name: str, context: Context) -> str:
     text: str = checked_type(value, name, str)
     if len(text) > (limit := context.queue.settings.json_bytes_max) or not (text.isascii() and text.isprintable()):
         raise Problem(422, f"{name} must have at most {limit} characters of printable ASCII.", name)
-    return text
+    with suppress(ValueError, RecursionError):
+        if type(facts := json.loads(text)) is dict and type(facts.get("containers", [])) is list:
+            return text
+    raise Problem(422, f"{name} must be a JSON object, as a Python worker writes it. Leave it out.", name)
 
 
-CHANGES: Final = Field(STRING, _read_changes).described("What the function has changed in its dicts and lists.")
+CHANGES: Final = Field(STRING, _read_facts).described("The inputs of the function, its changes to them, and its types.")
 
 
 @routes.add("POST", "/claims/once", {204: ("The step is stored.", None)})

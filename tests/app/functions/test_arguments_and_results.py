@@ -205,8 +205,6 @@ def test_5_11_a_committed_row_has_its_fields_or_is_refused(queue, engine, invoic
 @pytest.mark.parametrize(
     ("kind", "value", "plain", "text"),
     [
-        (datetime, UNNAMED, "2027-07-01T00:00:00+02:00", "data loses its time zone"),
-        (list[Booking], [Booking(at=UNNAMED)], [{"at": "2027-07-01T00:00:00+02:00"}], "data[0].at loses its time zone"),
         (Any, Plan.PRO, "pro", "value of its enum"),
         (dict, {"c4n4ry": [Level.HIGH]}, {"c4n4ry": [2]}, "data[...][0] arrives as the value of its enum"),
     ],
@@ -217,6 +215,14 @@ def test_4_20_what_arrives_equal_but_poorer_is_warned_of_once(caplog, kind, valu
     (warning,) = caplog.messages
     assert text in warning
     assert "c4n4ry" not in warning
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "path"), [(datetime, UNNAMED, "data"), (list[Booking], [Booking(at=UNNAMED)], r"data\[0\].at")]
+)
+def test_4_20_a_time_zone_that_cannot_arrive_is_refused(kind, value, path):
+    with pytest.raises(InvalidEnvelope, match=f"{path} would lose its time zone.*ZoneInfo"):
+        echo(kind).message(value)
 
 
 def test_4_20_what_loses_nothing_gives_no_warning(caplog):

@@ -185,9 +185,12 @@ def test_11_25_what_was_captured_outside_the_run_is_not_compared(queue):
     assert run_to_end(queue, app_of(request=handler)).result == [1, 1]
 
 
-@dataclass
 class Cart:
-    cents: int
+    def __init__(self, cents):
+        self.cents = cents
+
+    def __repr__(self):
+        return f"Cart({self.cents})"
 
 
 def reprice(order, cart):

@@ -1,7 +1,8 @@
 """A workflow never goes on with a damaged result (clause 11.6)."""
 
 import base64
-from dataclasses import dataclass
+import re
+from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from typing import Annotated
@@ -9,8 +10,9 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, Field, SecretStr, SerializeAsAny
 
-from recovery import App, CallFailed, InvalidEnvelope
+from recovery import App, CallFailed, InvalidEnvelope, Permanent
 from recovery.integrations.encryption import Encrypted
+from recovery.model.encoding.step_results import CALL_RESULT
 from recovery.testing import run_claimable, run_request
 
 
@@ -39,17 +41,9 @@ class SafeAccount(BaseModel):
     password: Annotated[SecretStr, Encrypted([base64.b64encode(bytes(32)).decode()])]
 
 
-@dataclass
-class Credits:
-    cents: dict[int, int]
-
-
 DAMAGED = [
     ([Account(password="c4n4ry")], "the SecretStr at result[0].password"),
     (SecretStr("c4n4ry"), "the SecretStr at result. Put it in a model's field"),
-    ({7: 1500}, "the type of the int keys at result."),
-    ({"c4n4ry": Credits({7: 1})}, "int keys at result[...].cents"),
-    ({date(2030, 1, 2): 1}, "date keys"),
     (Team(members=[User(), Admin()]), "fields of the Admin at result.members[1]"),
 ]
 
@@ -103,7 +97,7 @@ def test_11_6_a_call_that_is_finished_by_hand_is_checked_too(open_queue):
 @pytest.mark.parametrize("way", ["call", "call_all", "async", "once in the call"])
 def test_11_6_a_damaged_call_is_not_compensated(open_queue, way):
     queue, app, undone = open_queue(principal="shop"), App(), []
-    results = [{"7": "paid"}, {7: "paid"}]
+    results = ["paid", SecretStr("paid")]
     if way == "once in the call":
         charge = app.task(lambda task: task.once(lambda: results.pop()), name="charge", steps=True)
     else:
@@ -125,7 +119,42 @@ def test_11_6_a_damaged_call_is_not_compensated(open_queue, way):
     task = run_request(queue, app, queue.send(message).task_id)
     assert (task.state, task.attempts, undone) == ("failed", 1, [])
     assert "has run, but" in task.reason
-    assert 'model_dump(mode="json")' in task.reason
+    assert "Encrypted" in task.reason
     queue.retry(task.task_id)
     run_claimable(queue, app)
     assert (queue.task(queue.task(task.task_id).retried_as).state, undone) == ("done", [])
+
+
+def test_11_6_an_error_that_quotes_a_damaged_result_can_be_caught(open_queue):
+    queue, app = open_queue(principal="shop"), App()
+
+    @app.task
+    def charge():
+        raise Permanent(f"{CALL_RESULT} would lose something.")
+
+    @app.task(steps=True)
+    def flow(task):
+        try:
+            task.call(charge.message())
+        except CallFailed:
+            return "caught"
+
+    assert run_request(queue, app, queue.send(flow.message()).task_id).result == "caught"
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+def test_11_6_the_mark_of_a_damaged_result_counts_whatever_the_reason_says(open_queue, monkeypatch, way):
+    monkeypatch.setattr("recovery.worker.workflows.replay.UNMARKED_DAMAGE", re.compile("other words"))
+    queue, app = open_queue(principal="shop"), App()
+    secret = app.task(lambda: SecretStr("c4n4ry"), name="secret")
+
+    @app.task(steps=True)
+    def inner(task):
+        task.once(secret.function) if way == "once" else task.call(secret.message())
+
+    @app.task(steps=True)
+    def flow(task):
+        with suppress(CallFailed):
+            task.call(inner.message())
+
+    assert run_request(queue, app, queue.send(flow.message()).task_id).state == "failed"

@@ -6,10 +6,12 @@ import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from types import SimpleNamespace
 from typing import Annotated
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 import sqlalchemy as sa
@@ -713,7 +715,7 @@ def test_11_35_a_stored_verdict_does_not_damage_the_output(shop, ai, form):
         await task.sleep(1)
         return ticket.number
 
-    assert (finished(shop, handler).result, seen) == (1, ["a", "a"])
+    assert (finished(shop, handler).result, seen) == (0, ["a", "a"])
 
 
 @only_sqlite
@@ -1125,7 +1127,7 @@ def test_11_35_a_conversation_goes_on_although_clients_times_and_the_agents_own_
 
 
 @only_sqlite
-@pytest.mark.parametrize("kind", [Customer, SimpleNamespace])
+@pytest.mark.parametrize("kind", [Customer, SimpleNamespace, lambda name, client: [client]])
 def test_11_35_runs_that_differ_only_in_objects_that_are_not_compared_get_a_warning(shop, ai, caplog, kind):
     agent = ai.agent()
 
@@ -1134,7 +1136,7 @@ def test_11_35_runs_that_differ_only_in_objects_that_are_not_compared_get_a_warn
             await agent.run("Write the offer.", deps=kind(name=name, client=object()))
 
     assert finished(shop, offers).state == "done"
-    assert ("could swap their outputs" in caplog.text) == (kind is SimpleNamespace)
+    assert ("could swap their outputs" in caplog.text) == (kind not in (Customer, SimpleNamespace))
 
 
 @only_sqlite
@@ -1183,3 +1185,52 @@ def test_11_35_a_deploy_may_rotate_a_key_in_deps_and_change_their_fields(shop, a
 
     task = finished(shop, handler)
     assert task.result == "yes" if reason is None else reason in task.reason
+
+
+class Subject:
+    def __init__(self, name, **others):
+        vars(self).update(others, name=name)
+
+
+@only_sqlite
+@pytest.mark.parametrize("is_same", [True, False])
+@pytest.mark.parametrize("form", ["beside a client", "inside a dict"])
+def test_11_35_deps_of_an_ordinary_class_are_compared(shop, ai, form, is_same):
+    agent, runs = ai.agent(), iter(range(9))
+
+    async def handler(_, task):
+        run = next(runs)
+        subject = Subject("ada" if is_same else f"customer {run}", token=f"t{run}", now=datetime.now(), _cache=run)
+        if form == "beside a client":
+            subject.client = object()
+        await agent.run("Go.", deps={"subject": subject} if form == "inside a dict" else subject)
+        await task.sleep(1)
+
+    task = finished(shop, handler)
+    assert task.state == "done" if is_same else ".name" in task.reason
+
+
+@only_sqlite
+@pytest.mark.parametrize("has_validator", [False, True])
+def test_11_35_a_default_factory_gives_the_same_output_in_each_replay(shop, ai, caplog, has_validator):
+    import pydantic
+
+    @dataclass
+    class Line:
+        id: UUID = field(default_factory=uuid4)
+
+    class Ticket(pydantic.BaseModel):
+        lines: list[Line]
+        at: datetime = pydantic.Field(default_factory=lambda: datetime.now(ZoneInfo("Europe/Berlin")))
+
+    agent = answering(ai, lambda _: '{"lines": [{}, {}]}', output_type=ai.library.PromptedOutput(Ticket))
+    if has_validator:
+        agent.output_validator(lambda ticket: ticket)
+    seen = []
+
+    async def handler(_, task):
+        seen.append(repr((await agent.run("Go.")).output))
+        await task.sleep(1)
+        await task.sleep(1)
+
+    assert (finished(shop, handler).state, seen, "Warning" in caplog.text) == ("done", seen[:1] * 3, False)

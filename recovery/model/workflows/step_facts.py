@@ -1,0 +1,35 @@
+"""The JSON object that is stored beside a step's result.
+
+- `inputs`: the fingerprints of the step's inputs (`step_inputs.py`).
+- `types`: what the JSON of its result lacks (`step_results.py`).
+- `digests`, `containers`, `names`, `fields`: what it has changed in its inputs (`input_changes.py`).
+
+Release 0.12.0 reads and copies the same object, but knows only `digests` and `containers`.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+Facts = dict[str, Any]
+GUARD: Final = ["", 0, [["This step needs a newer release of recovery.", ""]]]
+"""As the first of `containers`, this fails the attempt of a worker of 0.12.0 before its handler gets the result."""
+
+
+def facts_text(facts: Facts, *, is_guarded: bool = False) -> str:
+    """Encode facts. Set `is_guarded` if a worker that ignores the newer ones would go on wrongly."""
+    containers = [GUARD] * is_guarded + facts.get("containers", [])
+    return json.dumps({"digests": {}} | facts | {"containers": containers}, separators=(",", ":"))
+
+
+def parse_facts(text: str | None) -> Facts:
+    """Decode facts. The result has `is_guarded` in place of the guard."""
+    facts: Facts = json.loads(text or "{}")
+    containers = facts.get("containers", [])
+    return facts | {"containers": [each for each in containers if each != GUARD], "is_guarded": GUARD in containers}
+
+
+def has_changes(text: str | None) -> bool:
+    """Return whether facts have what a step has changed in its inputs."""
+    return bool(parse_facts(text)["containers"])

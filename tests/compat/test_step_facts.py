@@ -1,0 +1,129 @@
+"""Workers of this release and of the last one continue each other's workflows, or fail visibly (clause 11.6)."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from recovery.storage.upgrades.releases import LAST_RELEASE
+from tests.plugins.commands import ROOT, unpack_release
+
+pytestmark = pytest.mark.slow
+SHOP = """
+import dataclasses, decimal, os, sys, time, pydantic, recovery
+from pydantic_ai import Agent
+from recovery.integrations.pydantic_ai import Durable
+from recovery.testing import run_claimable
+
+app = recovery.App()
+agent = Agent("test", name="writer", capabilities=[Durable()])
+
+@dataclasses.dataclass
+class Cart:
+    cents: int
+
+@app.task(queue="calls")
+def price() -> decimal.Decimal:
+    return decimal.Decimal("9.99")
+
+@app.task(queue="calls")
+def counts():
+    return {7: 1}
+
+@app.task(queue="calls")
+def secret():
+    return pydantic.SecretStr("key")
+
+@app.handler("default")
+async def flow(payload, task):
+    cart, order = Cart(20), {}
+    try:
+        match payload["case"]:
+            case "price":
+                got = [await task.once(price.function), await task.call(price.message())]
+                await task.once(str, got)
+            case "dict":
+                await task.once(lambda: order.update(cents=cart.cents))
+                got = order
+            case "other argument":
+                got = await task.once(bool, os.getpid())
+            case "deps" | "other deps":
+                got = (await agent.run("Go.", deps=Cart(os.getpid() * (payload["case"] != "deps")))).usage.requests
+            case "dataclass":
+                await task.once(setattr, cart, "cents", 15)
+                got = cart.cents
+            case "keys":
+                got = await task.once(counts.function)
+            case "keys of a call":
+                got = await task.named("counts").call(counts.message())
+            case "damage":
+                await task.call(secret.message())
+    except Exception:
+        return "compensated"
+    await task.ask("boss", "Go on?")
+    return repr(got)
+
+clock = recovery.ManualClock(time.time() + 3600 * int(sys.argv[2]))
+with recovery.Queue.open(sys.argv[1], principal="shop", clock=clock) as queue:
+    run_claimable(queue, app, queues=sys.argv[3:])
+"""
+
+
+@pytest.fixture
+def clock():
+    return None
+
+
+@pytest.fixture
+def work(database_url, tmp_path):
+    pytest.importorskip("pydantic_ai")
+    unpack_release(LAST_RELEASE, tmp_path)
+
+    def work(release, *queues, hours=0):
+        folder = tmp_path if release == "old" else ROOT
+        command = [sys.executable, "-c", SHOP, database_url, str(hours), *(queues or ["default", "calls"])]
+        subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": str(folder)}, check=True)
+
+    return work
+
+
+def outcomes(queue, work, first, second, cases):
+    ids = {case: queue.send("default", {"case": case}).task_id for case in cases}
+    work(first)
+    for question in queue.questions():
+        queue.answer(question.task_id, "yes", by="boss")
+    work(second)
+    return {case: queue.task(task_id) for case, task_id in ids.items()}
+
+
+COMMON = ["price", "dict", "deps", "other argument", "other deps"]
+
+
+def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(open_queue, work):
+    tasks = outcomes(open_queue(principal="shop"), work, "old", "new", COMMON)
+    prices = "[Decimal('9.99'), Decimal('9.99')]"
+    assert [task.result for task in tasks.values()] == [prices, "{'cents': 20}", "1", None, None]
+    assert all("differs" in tasks[case].reason for case in COMMON[3:])
+
+
+def test_11_6_the_last_release_goes_on_rightly_or_leaves_the_request(open_queue, work):
+    queue = open_queue(principal="shop")
+    newer = {"dataclass": "15", "keys": "{7: 1}", "keys of a call": "{7: 1}"}
+    tasks = outcomes(queue, work, "new", "old", [*COMMON, *newer])
+    assert [tasks[case].result for case in COMMON] == ["['9.99', '9.99']", "{'cents': 20}", "1", None, None]
+    assert all("differs" in tasks[case].reason for case in COMMON[3:])
+    for case in newer:
+        assert (tasks[case].state, "needs a newer release" in tasks[case].last_error) == ("pending", True)
+    work("new", hours=1)
+    assert {case: queue.task(tasks[case].task_id).result for case in newer} == newer
+
+
+@pytest.mark.parametrize(("caller", "callee"), [("old", "new"), ("new", "old")])
+def test_11_6_neither_release_compensates_the_others_damaged_call(open_queue, work, caller, callee):
+    queue = open_queue(principal="shop")
+    task_id = queue.send("default", {"case": "damage"}).task_id
+    work(caller, "default")
+    work(callee, "calls")
+    work(caller, "default")
+    assert "would lose the SecretStr" in queue.task(task_id).reason

@@ -1,0 +1,165 @@
+"""A step's result arrives as its function declares it, in each run (clause 11.6)."""
+
+from dataclasses import dataclass
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pytest
+from pydantic import BaseModel, Field, create_model, field_validator
+from sqlalchemy.orm import sessionmaker
+from typing_extensions import TypedDict
+
+from recovery import App, Permanent
+from recovery.testing import run_claimable, run_request
+from recovery.worker import Worker
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+
+MORNING = datetime(2030, 3, 28, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+NONE = object()
+
+
+class Status(Enum):
+    PAID = "paid"
+
+
+class User(BaseModel):
+    name: str = "Ann"
+    scores: dict[Any, int] = {}
+
+
+class Admin(User):
+    level: int = 3
+
+
+class Hidden(BaseModel):
+    note: str = Field("", exclude=True)
+
+
+class Doubled(BaseModel):
+    cents: int
+
+    @field_validator("cents")
+    @classmethod
+    def double(cls, cents):
+        return 2 * cents
+
+
+@dataclass
+class Line:
+    price: Decimal
+    at: datetime
+
+
+class Address(TypedDict):
+    since: date
+
+
+def returning(annotation, value):
+    def step():
+        return value
+
+    step.__annotations__ = {} if annotation is NONE else {"return": annotation}
+    return step
+
+
+def run(queue, way, function, **options):
+    """Return a workflow's task, and what its step has given it before and after a wait and a retry."""
+    app, got = App(), []
+    step = app.task(function, name="step", **options)
+
+    @app.task(steps=True)
+    async def flow(task):
+        if way == "call_all":
+            got.append((await task.call_all([step.message(), step.message()]))[1])
+        else:
+            got.append(await (task.once(function) if way == "once" else task.call(step.message())))
+        await task.sleep(1)
+        if len(got) == 2:
+            raise Permanent
+
+    task = run_request(queue, app, queue.send(flow.message()).task_id)
+    return run_request(queue, app, queue.retry(task.task_id).task_id) if got else task, got
+
+
+@pytest.fixture
+def queue(open_queue):
+    return open_queue(principal="shop")
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+def test_11_6_a_result_has_its_annotated_type(queue, way):
+    kind = tuple[Status, list[Line], dict[date, Decimal], User, Address]
+    lines = [Line(Decimal("9.99"), MORNING)]
+    value = (Status.PAID, lines, {date(2030, 1, 2): Decimal(1)}, User(scores={7: 1}), {"since": date.max, "zip": 1})
+    _, got = run(queue, way, returning(kind, value))
+    assert list(map(repr, got)) == [repr(value)] * 3
+    assert got[-1][3].model_fields_set == {"scores"}
+
+
+@pytest.mark.parametrize("way", ["once", "call_all"])
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        (User | None, Admin(), Admin()),
+        ("OnlyForTypeCheckers", Decimal("9.99"), Decimal("9.99")),
+        (Status | str, Status.PAID, Status.PAID),
+        (User, ["no", "user"], ["no", "user"]),
+        (NONE, [Status.PAID, Decimal("9.99")], ["paid", "9.99"]),
+        (NONE, [{7: {UUID(int=1): date.max, "a": 1}}], [{7: {UUID(int=1): "9999-12-31", "a": 1}}]),
+        (dict, {Status.PAID: 1, 1.5: 2, date.max: 3}, {Status.PAID: 1, 1.5: 2, date.max: 3}),
+    ],
+    ids=["subclass", "unknown", "or text", "wrong", "unannotated", "keys", "other keys"],
+)
+def test_11_6_results_without_an_exact_annotation(queue, way, kind, value, expected):
+    assert list(map(repr, run(queue, way, returning(kind, value))[1])) == [repr(expected)] * 3
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+@pytest.mark.parametrize(
+    ("kind", "value", "text"),
+    [
+        (list[User], [Admin()], "the class of the Admin at result[0]"),
+        (Hidden, Hidden(note="c4n4ry"), "the value of the str at result.note"),
+        (Doubled, Doubled(cents=1), "the value of the int at result.cents"),
+    ],
+)
+def test_11_6_a_result_that_its_annotation_would_change_is_refused(queue, way, kind, value, text):
+    task, got = run(queue, way, returning(kind, value))
+    assert (task.state, got, text in task.reason, "c4n4ry" in task.reason) == ("failed", [], True, False)
+
+
+def test_11_6_a_function_with_a_session_returns_keys_too(queue, engine):
+    _, got = run(queue, "call", lambda session: {7: "paid"}, session=sessionmaker(engine))
+    assert got == [{7: "paid"}] * 3
+
+
+@pytest.mark.parametrize("is_optional", [True, False])
+def test_11_6_a_deploy_may_add_only_an_optional_field_to_a_result(queue, is_optional):
+    def release(**fields):
+        kind, app = create_model("Order", **fields), App()
+        load = returning(kind, kind.model_construct())
+        return app, app.task(lambda task: [task.once(load), task.sleep(60)][0], name="flow", steps=True)
+
+    old, flow = release()
+    task_id = queue.send(flow.message()).task_id
+    run_claimable(queue, old)
+    task = run_request(queue, release(note=(str, "" if is_optional else ...))[0], task_id)
+    assert task.result == {"note": ""} if is_optional else "no longer fits its type" in task.reason
+
+
+@pytest.mark.slow
+def test_11_6_types_with_a_token(queue, remote):  # noqa: F811
+    app = App()
+    step = app.task(returning(tuple[datetime, Any], (MORNING, {7: 1})), queue="code")
+
+    @app.task(steps=True, queue="code")
+    def flow(task):
+        return repr([task.once(step.function), task.call(step.message())])
+
+    task_id = remote.send(flow.message()).task_id
+    Worker(remote, app).run(drain=True)
+    assert queue.task(task_id).result == repr([(MORNING, {7: 1})] * 2)
