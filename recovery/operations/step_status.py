@@ -136,7 +136,10 @@ def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: Retry
     for note in notes:
         if note.kind in REMARKS:
             remarks[note.step].append(REMARKS[note.kind])
-    retry_actions = {} if plan is None else dict.fromkeys(plan.kept, KEPT) | dict.fromkeys(plan.anew, ANEW)
+    retry_actions = {}
+    if plan is not None:
+        retry_actions = {number: ANEW if number in plan.raised else KEPT for number in plan.kept}
+        retry_actions |= dict.fromkeys(plan.anew, ANEW)
     return tuple(
         replace(
             as_status(row), in_retry=retry_actions.get(row.step), remarks=() if row.item else tuple(remarks[row.step])

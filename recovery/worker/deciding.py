@@ -84,9 +84,11 @@ class Decider:
         if (replay := attempt.steps.replay) is not None:
             replay.refuse_lossy_wait()
         ending, error = self._ending_of(attempt, result, raised)
-        if replay is not None and replay.is_last_attempt and ending.kind is Kind.FAILED and ending.update is not None:
-            ending.kind = Kind.PERMANENT
-            ending.update.retryable = False
+        if replay is not None and ending.update is not None and ending.update.action is Action.FAIL:
+            replay.mark_failed_step(ending.update, error)
+            if replay.is_last_attempt or ending.update.failed_step is not None:
+                ending.kind = Kind.PERMANENT
+                ending.update.retryable = False
         ending.discarded_count = attempt.session.discarded_count
         contexts.report_dropped_errors(attempt, error)
         if attempt.steps.replay is not None:

@@ -2,6 +2,8 @@
 
 - `inputs`: the fingerprints of the step's inputs (`step_inputs.py`).
 - `types`: what the JSON of its result lacks (`step_results.py`).
+- `raised`: the error that its function has raised instead of returning (`raised_errors.py`).
+- `replaces`: the number of the kept step whose error it replaces, because a retry has run its function again.
 - `digests`, `containers`, `names`, `fields`: what it has changed in its inputs (`input_changes.py`).
 
 Release 0.12.0 reads and copies the same object, but knows only `digests` and `containers`.
@@ -13,6 +15,8 @@ import json
 from typing import Any, Final
 
 Facts = dict[str, Any]
+RAISED: Final = "raised"
+REPLACES: Final = "replaces"
 GUARD: Final = ["", 0, [["This step needs a newer release of recovery.", ""]]]
 """As the first of `containers`, this fails the attempt of a worker of 0.12.0 before its handler gets the result."""
 
