@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[1]
 URL_VARIABLE = "RECOVERY_TEST_POSTGRES_URL"
 PACKAGES = (
     "a2wsgi aiosqlite alembic asyncpg cronsim cryptography fastapi flask flask-sqlalchemy freezegun greenlet httpx2 "
-    "hypothesis jinja2 pg8000 psutil psycopg psycopg-binary psycopg2-binary pydantic pytest pytest-timeout "
+    "hypothesis idna jinja2 pg8000 psutil psycopg psycopg-binary psycopg2-binary pydantic pytest pytest-timeout "
     "pytest-xdist rich sentry-sdk sqlalchemy standardwebhooks starlette typer tzdata urllib3 uv uvicorn waitress"
 )
 OLDER = {"cryptography": "42.0.0", "pydantic": "2.7.1", "fastapi": "0.115.6", "starlette": "0.41.3"}

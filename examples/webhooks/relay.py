@@ -2,6 +2,7 @@
 import json
 import os
 import time
+import uuid
 
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -14,9 +15,11 @@ Session = sessionmaker(engine)
 app = recovery.App(session=Session, principal="relay")
 app.queue("webhooks", slots=10)
 ALLOW_PRIVATE = os.environ.get("RELAY_ALLOW_PRIVATE") == "1"
+DEAD_AFTER_SECONDS = 5 * 86_400
 
 
 class Base(DeclarativeBase):
+    __table_args__ = ({"sqlite_autoincrement": True},)  # Tasks refer to ids, so a new row must not get an old one.
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
@@ -26,11 +29,12 @@ class Endpoint(Base):
     url: Mapped[str]
     secret: Mapped[str] = mapped_column(default=new_secret)
     is_enabled: Mapped[bool] = mapped_column(default=True)
+    failing_since: Mapped[float | None] = mapped_column(sa.Double)
 
 
 class Event(Base):
     __tablename__ = "events"
-    __table_args__ = ({"sqlite_autoincrement": True},)  # Receivers remember ids, so none may be used again.
+    webhook_id: Mapped[str] = mapped_column(default=lambda: f"evt_{uuid.uuid4().hex}")  # A restore repeats row ids.
     body: Mapped[str]
 
 
@@ -60,28 +64,46 @@ def disable(session, endpoint_id: int) -> None:
     app.get_queue().on(session).cancel(queue="webhooks", tenant=endpoint_id, why="the endpoint was disabled")
 
 
+def enable(session, endpoint_id: int) -> None:
+    session.execute(sa.update(Endpoint).filter_by(id=endpoint_id).values(is_enabled=True, failing_since=None))
+    queue = app.get_queue().on(session)
+    for state in ("failed", "cancelled"):
+        page = [None]
+        while page := queue.tasks(queue="webhooks", tenant=endpoint_id, state=state, after=page[-1]):
+            for task in page:
+                if task.retried_as is None and task.resolved_at is None:
+                    queue.retry(task.task_id)
+
+
 @app.task(queue="webhooks", tenant="{endpoint_id}", session=True, claim=True, reply_to=None)
 def deliver(session, claim, endpoint_id: int, event_id: int):
     endpoint = session.get(Endpoint, endpoint_id)
     event = session.get(Event, event_id)
     if endpoint is None or not endpoint.is_enabled:
-        return None
+        return recovery.Permanent("The endpoint is disabled or deleted.")
     session.close()  # Hold no database connection during the request.
     sent = post_webhook(
-        endpoint.url, event.body, webhook_id=f"evt_{event_id}", secret=endpoint.secret, allow_private=ALLOW_PRIVATE
+        endpoint.url, event.body, webhook_id=event.webhook_id, secret=endpoint.secret, allow_private=ALLOW_PRIVATE
     )
     outcome = {"seconds": sent.seconds, "status": sent.status, "error": sent.error, "response": sent.body}
     session.add(Attempt(endpoint_id=endpoint_id, event_id=event_id, **outcome))
     ending = sent.ending(whole_tenant=True)
-    has_given_up = isinstance(ending, recovery.Retry) and claim.is_last_attempt
-    if sent.is_permanent or (has_given_up and not has_accepted_since(session, endpoint_id, claim.received_at)):
+    failing_seconds = track_health(session, endpoint_id, has_failed=ending is not None)
+    has_given_up = sent.is_permanent or (isinstance(ending, recovery.Retry) and claim.is_last_attempt)
+    if sent.status == 410 or (has_given_up and failing_seconds > DEAD_AFTER_SECONDS):
         disable(session, endpoint_id)
     return ending
 
 
-def has_accepted_since(session, endpoint_id: int, since: float) -> bool:
-    accepted = sa.select(Attempt.id).filter_by(endpoint_id=endpoint_id, error=None).where(Attempt.at >= since)
-    return session.scalar(accepted.limit(1)) is not None
+def track_health(session, endpoint_id: int, has_failed: bool) -> float:
+    """Return for how many seconds the endpoint has had nothing but failures."""
+    row = sa.update(Endpoint).filter_by(id=endpoint_id).execution_options(synchronize_session=False)
+    if not has_failed:
+        session.execute(row.where(Endpoint.failing_since.is_not(None)).values(failing_since=None))
+        return 0
+    now = time.time()
+    row = row.values(failing_since=sa.func.coalesce(Endpoint.failing_since, now))
+    return now - (session.scalar(row.returning(Endpoint.failing_since)) or now)
 
 
 if __name__ == "__main__":

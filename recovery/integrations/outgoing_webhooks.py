@@ -13,8 +13,7 @@ from concurrent import futures
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http.client import InvalidURL
-from typing import Any, Final
-from urllib.parse import unquote
+from typing import Any, Final, NoReturn
 from uuid import UUID
 
 import urllib3
@@ -22,19 +21,20 @@ from urllib3.util import Url, parse_url
 from urllib3.util.ssl_match_hostname import CertificateError
 
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.handlers import Later, Permanent, Retry, current_claim
+from recovery.handlers import Later, Permanent, Retry, _interruption_check, current_claim
 from recovery.model.access.signing import new_secret
 from recovery.model.logs import storable_end
 from recovery.model.messages import Duration
 from recovery.model.validation import checked_id, checked_seconds
 from recovery.remote.connections import tunnel_status
-from recovery.remote.single_post import PORTS, NoPublicAddress, SinglePost
+from recovery.remote.single_post import PORTS, NoPublicAddress, SinglePost, credentials_of
 from recovery.remote.webhooks import Signer
 
 __all__ = ["WebhookAttempt", "new_secret", "post_webhook", "post_webhook_async"]
 
 PATIENCE_SECONDS: Final = 86_400.0
 """For how long after a task was sent a 429 response uses no attempt."""
+POLL_SECONDS: Final = 0.1
 INVALID_URL: Final = "The URL is invalid. It must have the form https://HOST/PATH."
 HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 HEADER_VALUE: Final = re.compile(r"[\t -~]*")
@@ -93,12 +93,19 @@ def post_webhook(
     a format of your own, pass `headers` instead of both. Raises InvalidEnvelope if one of these four is invalid.
 
     Only public addresses are contacted, unless you pass `allow_private=True`, and no redirect is followed. If you name
-    an `http://` `proxy`, that proxy must check the addresses. `timeout_seconds` limits the whole call.
+    an `http://` `proxy`, that proxy must check the addresses. `timeout_seconds` limits the whole call. If its task is
+    cancelled, times out or is interrupted by a shutdown, it shuts the connection, and raises `Stopped`.
     """
     call = _WebhookCall(url, timeout_seconds, proxy, allow_private=allow_private)
+    raise_if_interrupted = _interruption_check()
     try:
+        raise_if_interrupted()
         call.start(*_request(body, webhook_id, secret, headers))
-        futures.wait([call.failure], call.timeout_seconds)
+        ends_at = time.monotonic() + call.timeout_seconds
+        while (seconds_left := ends_at - time.monotonic()) > 0:
+            if futures.wait([call.failure], min(seconds_left, POLL_SECONDS)).done:
+                break
+            raise_if_interrupted()
         return call.attempt()
     finally:
         call.abort()
@@ -146,7 +153,7 @@ class _WebhookCall:
         if self._url.host is None:
             self.failure.set_result(InvalidURL())
             return
-        login = urllib3.make_headers(basic_auth=unquote(self._url.auth or "", "latin-1"))
+        login = urllib3.make_headers(basic_auth=credentials_of(self._url))
         arguments = (data, login | headers)
         threading.Thread(target=self._send, args=arguments, name="recovery-webhook", daemon=True).start()
 
@@ -200,17 +207,24 @@ def _parsed_url(text: object) -> Url | None:
     return None
 
 
+def _refuse_value(value: object) -> NoReturn:
+    raise InvalidEnvelope(f"body has a {type(value).__name__}, which JSON cannot hold. Convert it first.", field="body")
+
+
 def _request(
     body: Any, webhook_id: object, secret: str | None, headers: Mapping[str, str] | None
 ) -> tuple[bytes, dict[str, str]]:
     """Return the data and the headers of a request. The names of the headers are in lower case."""
     try:
-        text = body if isinstance(body, str | bytes) else json.dumps(body, separators=(",", ":"), allow_nan=False)
-        data = text.encode() if isinstance(text, str) else text
+        if not isinstance(body, str | bytes):
+            body = json.dumps(body, separators=(",", ":"), allow_nan=False, default=_refuse_value)
+        data = body.encode() if isinstance(body, str) else body
+    except InvalidEnvelope:
+        raise
     except (TypeError, ValueError):
         raise InvalidEnvelope("body must be text, bytes, or a value that JSON can hold.", field="body") from None
     pairs = [*(headers or {}).items()]
-    if webhook_id is not None or secret is not None or not pairs:
+    if webhook_id is not None or secret is not None or headers is None:
         if webhook_id is None or secret is None:
             raise InvalidEnvelope(
                 "Pass both secret and webhook_id, such as the event's id. For your own format, pass only headers.",
@@ -219,7 +233,10 @@ def _request(
         webhook_id = checked_id(str(webhook_id) if type(webhook_id) is int else webhook_id, "webhook_id")
         pairs += Signer(secret).headers(webhook_id, data).items()
     for name, value in pairs:
-        if not (isinstance(value, str) and HEADER_NAME.fullmatch(name) and HEADER_VALUE.fullmatch(value)):
+        if not (isinstance(name, str) and isinstance(value, str)):
+            kind = type(value if isinstance(name, str) else name).__name__
+            raise InvalidEnvelope(f"headers must be text, not {kind}. Convert it with str().", field="headers")
+        if not (HEADER_NAME.fullmatch(name) and HEADER_VALUE.fullmatch(value)):
             raise InvalidEnvelope(
                 "webhook_id and headers must be printable ASCII text, without line breaks.", field="headers"
             )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import http.client
+import math
 import os
+import re
 import socket
 import ssl
 import threading
@@ -19,7 +21,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.util import Url
 from urllib3.util.ssl_ import create_urllib3_context
 
-from recovery.remote.connections import retry_after_seconds
+from recovery.remote.connections import RETRY_AFTER_SECONDS_MAX, retry_after_seconds
 
 BODY_BYTES_MAX: Final = 1_024
 PORTS: Final = {"http": 80, "https": 443}
@@ -50,6 +52,14 @@ def is_public(text: str) -> bool:
     return address.is_global and not address.is_multicast and not any(address in each for each in NOT_PUBLIC)
 
 
+class _FinalResponse(http.client.HTTPResponse):
+    """Skips each interim response, such as 103 Early Hints. The base class skips only 100."""
+
+    def _read_status(self) -> tuple[str, int, str]:
+        version, status, reason = super()._read_status()  # type: ignore[misc]
+        return version, 100 if 102 <= status < 200 else status, reason
+
+
 class SinglePost:
     """One thread calls `send`, which writes the fields. Another may read them, and call `abort`."""
 
@@ -78,9 +88,10 @@ class SinglePost:
             connection = HTTPSConnection(host, port, timeout=self._timeout_seconds, ssl_context=context)
             connection.assert_hostname = None  # The default, which urllib3 1.26 sets only in a pool.
         connection._new_conn = self._connect  # type: ignore[method-assign]
+        connection.response_class = _FinalResponse
         target = self._url.request_uri
         if self._proxy is not None:
-            login = urllib3.make_headers(proxy_basic_auth=unquote(self._proxy.auth or "", "latin-1"))
+            login = urllib3.make_headers(proxy_basic_auth=credentials_of(self._proxy))
             if self._url.scheme == "https":
                 connection.set_tunnel(*_host_and_port(self._url), headers=login)
             else:
@@ -90,10 +101,11 @@ class SinglePost:
             connection.connect()
             if self._handle is None:  # Send nothing if a later urllib3 has connected without the check.
                 raise NotImplementedError
-            connection.request("POST", target, data, headers)
+            with suppress(ConnectionError, ssl.SSLEOFError):  # A server may answer and close without reading the body.
+                connection.request("POST", target, data, headers)
             # urllib3's own method logs the URL's path if a header is malformed, and its pools log every path.
             with http.client.HTTPConnection.getresponse(connection) as response:
-                self.retry_after_seconds = retry_after_seconds(response)
+                self.retry_after_seconds = retry_after_seconds(response) or _fractional_retry_after(response)
                 self.status = response.status
                 while part := response.read1(BODY_BYTES_MAX - len(self.body)):
                     self.body += part
@@ -135,6 +147,18 @@ class SinglePost:
                 raise TimeoutError
             self._handle = connected.dup()
             return connected.dup()
+
+
+def credentials_of(url: Url) -> str | None:
+    """Return a URL's login for Basic authentication, which needs the colon even without a password."""
+    user, _, password = (url.auth or "").partition(":")
+    return unquote(f"{user}:{password}", "latin-1") if url.auth else None
+
+
+def _fractional_retry_after(response: http.client.HTTPResponse) -> float:
+    """Round up a Retry-After such as 1.5, which is not standard. Return 0 for any other."""
+    text = response.headers.get("Retry-After", "").strip()
+    return min(math.ceil(float(text)), RETRY_AFTER_SECONDS_MAX) if re.fullmatch(r"[0-9]{1,9}\.[0-9]+", text) else 0.0
 
 
 def _host_and_port(url: Url) -> tuple[str, int]:

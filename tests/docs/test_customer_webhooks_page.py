@@ -3,6 +3,7 @@
 import runpy
 import shutil
 import threading
+import time
 from collections import Counter, defaultdict
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -33,7 +34,7 @@ class Endpoints(BaseHTTPRequestHandler):
             self.server.received[name].append((self.headers["webhook-id"], number))
             if name == "slow":
                 self.server.may_answer.wait()
-            self.send_response_only(500 if (name, number) == ("picky", 0) else STATUSES.get(name, 204))
+            self.send_response_only(500 if (name, number) == ("picky", 0) else self.server.statuses.get(name, 204))
             self.send_header("Retry-After", "600")
             self.end_headers()
 
@@ -46,6 +47,7 @@ class Server(ThreadingHTTPServer):
 def server():
     with Server(("127.0.0.1", 0), Endpoints) as server:
         server.received, server.may_answer = defaultdict(list), threading.Event()
+        server.statuses = dict(STATUSES)
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.may_answer.set()
@@ -98,7 +100,7 @@ def test_bad_endpoints_and_kills_hold_up_no_other_and_each_ended_attempt_has_one
 
     for count in (40, 100, 160, 17 * 15):
         work_until(count)
-    events = {(f"evt_{number + 1}", number) for number in range(15)}
+    events = {(webhook_id, number - 1) for webhook_id, number in rows(relay, relay.Event.webhook_id, relay.Event.id)}
     assert [name for name in healthy if set(server.received[name]) != events] == []
     assert (queue.count_tasks(state="done"), len(set(server.received["busy"])) < 15) == (17 * 15, True)
     ended = Counter()
@@ -110,14 +112,54 @@ def test_bad_endpoints_and_kills_hold_up_no_other_and_each_ended_attempt_has_one
     assert {(500,), (429,)} < set(rows(relay, relay.Attempt.status))
 
 
-def test_only_a_dead_endpoint_is_disabled_and_each_attempt_has_the_same_id(relay, server):
-    publish(relay, server, ["gone", "dead", "picky"], 4)
+def use_all_attempts(relay):
     queue = relay.app.get_queue()
     while queue.has_open(["webhooks"]):
         for task in queue.tasks(state="retrying"):
             queue.run_now(task.task_id)
         run_claimable(queue, relay.app)
-    assert sorted(rows(relay, relay.Endpoint.id, relay.Endpoint.is_enabled)) == [(1, False), (2, False), (3, True)]
-    assert Counter(server.received["picky"]) == {("evt_1", 0): 10, ("evt_2", 1): 1, ("evt_3", 2): 1, ("evt_4", 3): 1}
-    assert Counter(task.state for task in queue.tasks(tenant=1)) == {"failed": 1, "cancelled": 3}
-    assert Counter(rows(relay, relay.Attempt.endpoint_id, relay.Attempt.status))[1, 410] == 1
+    return [is_enabled for _, is_enabled in sorted(rows(relay, relay.Endpoint.id, relay.Endpoint.is_enabled))]
+
+
+def test_an_outage_disables_nothing_and_a_retry_delivers_with_the_same_id(relay, server):
+    publish(relay, server, ["dead"], 2)
+    queue = relay.app.get_queue()
+    assert use_all_attempts(relay) == [True]
+    server.statuses.clear()
+    queue.retry_batch([task.task_id for task in queue.tasks(state="failed")])
+    use_all_attempts(relay)
+    assert (queue.count_tasks(state="done"), list(Counter(server.received["dead"]).values())) == (2, [11, 11])
+
+
+def test_an_endpoint_is_disabled_after_days_of_nothing_but_failures(relay, server):
+    publish(relay, server, ["dead", "picky"], 2)
+    with relay.Session.begin() as session:
+        session.execute(sa.update(relay.Endpoint).values(failing_since=time.time() - 6 * 86_400))
+    assert use_all_attempts(relay) == [False, True]
+
+
+def test_a_retry_fails_while_the_endpoint_is_disabled_and_enable_sends_each_event_once(relay, server):
+    publish(relay, server, ["gone"], 120)
+    queue = relay.app.get_queue()
+    assert use_all_attempts(relay) == [False]
+    queue.retry(queue.tasks(state="failed")[0].task_id)
+    use_all_attempts(relay)
+    assert (queue.count_tasks(state="done"), queue.count_tasks(state="failed")) == (0, 2)
+    server.statuses.clear()
+    with relay.Session.begin() as session:
+        relay.enable(session, 1)
+    assert (use_all_attempts(relay), queue.count_tasks(state="done")) == ([True], 120)
+    assert len(set(server.received["gone"])) == 120
+
+
+def test_a_new_row_gets_no_id_of_a_deleted_one(relay, server):
+    """Nor does an event get an earlier `webhook-id` if its row's id is repeated, as after a restore."""
+    publish(relay, server, ["ann"], 1)
+    first = rows(relay, relay.Event.webhook_id)
+    with relay.Session.begin() as session:
+        session.execute(sa.delete(relay.Endpoint))
+        session.execute(sa.delete(relay.Event))
+        session.add(relay.Event(id=1, body="{}"))
+    publish(relay, server, ["bob"], 0)
+    use_all_attempts(relay)
+    assert (server.received, rows(relay, relay.Event.webhook_id) == first) == ({}, False)

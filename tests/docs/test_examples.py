@@ -45,7 +45,7 @@ def test_a_guide_shows_the_same_text(source):
         ("flask", r"done +reward"),
         ("fastapi", r"done .* in 'mail'"),
         ("workflow", "shipped for 500 cents"),
-        ("webhooks", r"received evt_\d order.paid"),
+        ("webhooks", r"received evt_\w+ order.paid"),
     ],
 )
 def test_one_command_runs_it(name, printed, backend, empty_url, tmp_path):

@@ -23,10 +23,17 @@ def test_each_open_row_gets_one_task_and_follows_its_ending(open_queue, database
         session.add_all(job(status=status) for status in ("done", "failed", *["running", "queued"] * 300))
         names["start"](session, cancelled := job())
         queue.on(session).cancel(cancelled.task_id)
+        names["start"](session, restarted := job())
+        queue.on(session).cancel(restarted.task_id)
+        queue.on(session).cancel(queue.on(session).retry(cancelled.task_id).task_id)
+        restarted.task_id = "of a later run, which is still open"
+        names["start"](session, replaced := job())
+        replaced.task_id = "of another later run"
     queue.send_all([names["adopt"].message()] * 2)
     run_claimable(queue, app)
     with sessions() as session:
         counts = sa.select(job.status, sa.func.count(), sa.func.count(job.task_id)).group_by(job.status)
-        assert sorted(session.execute(counts)) == [("cancelled", 1, 1), ("done", 601, 600), ("failed", 1, 0)]
-    assert queue.count_tasks(function="export") == 601
+        counted = sorted(session.execute(counts))
+    assert counted == [("cancelled", 1, 1), ("done", 601, 600), ("failed", 1, 0), ("queued", 2, 2)]
+    assert queue.count_tasks(function="export") == 604
     names["engine"].dispose()

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import shutil
+import subprocess
 
 import pytest
 from starlette.testclient import TestClient
@@ -46,6 +48,28 @@ def test_a_reconnect_gets_the_current_state_and_follows_a_retry_to_its_end(page,
     first, rest = asyncio.run(watch())
     assert json.loads(first.removeprefix("data: "))["fraction"] == 0.5
     assert (first.count("\n"), rest) == (2, ['event: end\ndata: {"state": "done"}\n\n'])
+
+
+BROWSER = """
+const taskId = "a", bar = {}, label = {};
+const answers = [["message", {fraction: 0.5}], ["error"], ["error"], ["end", {state: "done"}]];
+const setTimeout = (call, _, argument) => setImmediate(call, argument);
+class EventSource {  // It never reconnects by itself, as after a 502.
+  constructor() {
+    const [type, data] = answers.shift();
+    setImmediate(() => { this["on" + type]?.({data: JSON.stringify(data)}); if (!this.isClosed) this.onerror?.(); });
+  }
+  addEventListener(type, call) { this["on" + type] = call; }
+  close() { this.isClosed = true; }
+}
+process.on("exit", () => console.log(bar.value, label.textContent));
+"""
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node")
+def test_the_browser_connects_again_after_a_proxys_error_until_the_end():
+    program = BROWSER + example("live-progress", "new EventSource")
+    assert subprocess.run(["node"], input=program, capture_output=True, text=True, check=True).stdout == "0.5 done\n"
 
 
 def test_the_stream_ends_however_the_task_ends(page, queue):

@@ -12,10 +12,12 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from recovery import App, InvalidEnvelope, Later, Misconfigured, Permanent, Retry
+from recovery.handlers import Stopped
 from recovery.integrations.outgoing_webhooks import post_webhook, post_webhook_async
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.sites import OTHER_SECRET, SECRET, Site
+from tests.worker.running import running
 
 PUBLIC = "93.184.216.34"
 SIGNED = {"webhook_id": "evt_1", "secret": SECRET}
@@ -246,6 +248,7 @@ def test_14_24_coroutines_do_not_wait_for_each_other_and_a_cancel_shuts_their_co
         (410, {}, Permanent, None),
         (429, {"Retry-After": "120"}, Later, 120),
         (429, {"Retry-After": "9" * 30}, Later, 21_600),
+        (429, {"Retry-After": "1.5"}, Later, 2),
         (429, {"Retry-After": "0"}, Retry, None),
         (429, {"Retry-After": "soon"}, Retry, None),
         (503, {"Retry-After": "1"}, Retry, None),
@@ -283,3 +286,66 @@ def test_14_25_a_429_uses_no_attempt_for_a_day(open_queue, clock, site):
         run_claimable(queue, app)
         assert queue.task(task_id).attempts == attempts
         clock.advance(21_601)
+
+
+def test_14_22_an_international_host_a_login_without_a_password_and_no_signature(site):
+    site.listen()
+    assert post_webhook("http://token@bücher.example/", {}, headers={}).status == 204
+    ((_, headers, _),) = site.requests
+    assert (headers["Host"], headers["authorization"]) == ("xn--bcher-kva.example", "Basic dG9rZW46")
+
+
+def test_14_22_a_refusal_names_the_type():
+    with pytest.raises(InvalidEnvelope, match="body has a set"):
+        post_webhook("http://a.example", {"a": {1}}, **SIGNED)
+    with pytest.raises(InvalidEnvelope, match="not int"):
+        post(headers={"X-Id": 5})
+
+
+def test_14_24_interim_responses_are_skipped(raw):
+    raw(b"HTTP/1.1 102 Wait\r\n\r\nHTTP/1.1 103 Hints\r\nLink: <a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\nyes")
+    attempt = post()
+    assert (attempt.status, attempt.body) == (200, "yes")
+
+
+def test_14_24_a_status_counts_although_the_server_has_not_read_the_request(network):
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as threads:
+        server.settimeout(20)
+        network.server = server.getsockname()
+        attempt = threads.submit(post_webhook, "http://a.example", b"x" * 20_000_000, **SIGNED)
+        with server.accept()[0] as connection:
+            connection.recv(10)
+            connection.sendall(b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n")
+        assert attempt.result().status == 410
+
+
+@pytest.mark.slow
+@on_sqlite
+@pytest.mark.parametrize("in_pool", [False, True])
+@pytest.mark.parametrize("cause", ["cancel", "timeout", "stop"])
+def test_14_24_an_interruption_ends_the_call_but_not_a_cleanup(open_queue, site, cause, in_pool):
+    site.listen().may_answer.clear()
+    queue, app, cleanups = open_queue(principal="shop", clock=None), App(), []
+    app.queue("default", slots=2)
+
+    @app.task(timeout_seconds=1 if cause == "timeout" else None)
+    def deliver():
+        try:
+            if in_pool:
+                with ThreadPoolExecutor(2) as pool:
+                    list(pool.map(lambda _: post(timeout_seconds=300), range(4)))
+            post(timeout_seconds=300)
+        except Stopped:
+            site.may_answer.set()
+            cleanups.append(post().status)
+            raise
+
+    task_id = queue.send(deliver.message()).task_id
+    with running(queue, app) as worker:
+        wait_for(lambda: site.requests)
+        if cause != "timeout":
+            queue.cancel(task_id) if cause == "cancel" else worker.stop()
+        wait_for(lambda: cleanups)
+    task = queue.task(task_id)
+    expected = {"cancel": ("cancelled", 1), "timeout": ("pending", 1), "stop": ("pending", 0)}
+    assert (cleanups, (task.state, task.attempts)) == ([204], expected[cause])

@@ -1,5 +1,6 @@
 """A function returns `Retry`, `Later` or `Permanent`, and its session is committed with that ending (clause 4.51)."""
 
+import asyncio
 from contextlib import contextmanager
 from contextvars import Context
 from threading import Thread
@@ -7,7 +8,7 @@ from threading import Thread
 import pytest
 import sqlalchemy as sa
 
-from recovery import Later, NextChunk, Permanent, Retry, progress, report_cost
+from recovery import App, Later, NextChunk, Permanent, Retry, progress, report_cost
 from recovery.testing import run_claimable, sent
 from tests.plugins.commands import wait_for
 from tests.worker.running import running
@@ -192,3 +193,65 @@ def test_4_51_a_batch_with_a_session_is_refused(shop):
         other = shop.queue.send(function.message([1])).task_id
         assert (shop.run(function.message([2])).state, shop.queue.task(other).state) == (state, state)
     assert (shop.points(), "raise that instead" in sent(shop.queue, "with")[0].reason) == ([], True)
+
+
+@plain
+def test_4_51_an_ending_among_a_batchs_values_rolls_its_session_back(shop):
+    @shop.task(batch=10)
+    def record(session, ids: list[int]):
+        session.add_all(Point(order_id=number) for number in ids)
+        return [Retry(30) if number == 2 else None for number in ids]
+
+    shop.queue.send(record.message([1]))
+    assert (shop.run(record.message([2])).state, shop.points()) == ("pending", [1])
+
+
+@plain
+@pytest.mark.parametrize(
+    ("caller", "state", "points"), [("ignores", "pending", []), ("returns", "pending", [7]), ("handles", "done", [7])]
+)
+def test_4_51_a_direct_call_raises_the_ending(shop, caller, state, points):
+    record = shop.task(name="record")(lambda session: session.add(Point(order_id=7)) or Retry(30))
+
+    @shop.task()
+    def calls(session):
+        try:
+            record(session)
+        except Retry as ending:
+            if caller == "ignores":
+                raise
+            return ending if caller == "returns" else None
+
+    assert (shop.run(calls.message()).state, shop.points()) == (state, points)
+
+
+def test_4_51_a_direct_call_of_a_coroutine_raises_the_ending():
+    @App().task
+    async def record(fails: bool):
+        return Later(30) if fails else 7
+
+    with pytest.raises(Later):
+        asyncio.run(record(True))
+    assert asyncio.run(record(False)) == 7
+    record(True).close()  # Python must not warn of a coroutine that was never awaited.
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_4_51_after_a_lost_commit_the_attempt_ends_once(shop, monkeypatch, is_stored):
+    dialect = shop.used_engine.dialect
+    commit = dialect.do_commit
+
+    def lose(connection):
+        (commit if is_stored else dialect.do_rollback)(connection)
+        raise ConnectionResetError
+
+    @shop.task()
+    def record(session):
+        session.add(Point(order_id=7))
+        monkeypatch.setattr(dialect, "do_commit", lose)
+        return Retry(30, "down")
+
+    task = shop.run(record.message())
+    assert (task.state, task.attempts, task.last_error == "down") == ("pending", 1, is_stored)
+    expected = ([7], "lost", []) if is_stored else ([], "failed", [("ConnectionResetError", False)])
+    assert (shop.points(), shop.outcomes[0].kind, shop.failures) == expected
