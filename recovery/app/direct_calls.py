@@ -17,7 +17,7 @@ def raising_endings(result: R) -> R:
         raise result
     if not inspect.iscoroutine(result):
         return result
-    wrapper = _awaited(_OwnedCoroutine(result))
+    wrapper: Any = _awaited(_OwnedCoroutine(result))
     wrapper.__name__ = result.__name__
     wrapper.__qualname__ = result.__qualname__
     return cast("R", wrapper)
