@@ -27,10 +27,10 @@ from recovery.http.views.site import HEADERS, REFUSAL, STATIC, Site, path_and_qu
 from recovery.http.views.visitors import visitor_of
 from recovery.model.excerpts import Reading, reading
 from recovery.model.messages import Access
+from recovery.repositories.sql.access.tokens import SESSION_PREFIX, SESSION_SECONDS
 
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
 Act: TypeAlias = Callable[[Site, Request, Access, dict[str, str]], Awaitable[Response]]
-SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
 OWN_SECRET: Final = ".link"
 """Ends a cookie whose secret belongs to one sign-in alone. A cookie that 0.12.0 has set can be a lasting token."""
@@ -148,14 +148,11 @@ class Page:
         """Show the sign-in form or, on POST, begin a session with its token and redirect to the requested page."""
         if request.method == "GET":
             return await self._sign_in_form(request, 200, request.query_params.get("next"), {})
-        service = self._service
         try:
             fields = await read_form(request, SIGNED_OUT_BYTES_MAX)
             token = fields.get("token", "").strip()
             next_path = safe_redirect_path(fields.get("next"))
-            session = None
-            if await service.access_of(token) is not None:  # A stranger must not take the write lock.
-                session = await service.call(service.runtime.begin_session, token, SIGNED_IN_SECONDS)
+            session = await self._session_for(request, token)
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)
         if session is None:
@@ -166,6 +163,16 @@ class Page:
             response.status_code = 307
         return response
 
+    async def _session_for(self, request: Request, token: str) -> str | None:
+        """Return a session of a token, or None if it is invalid. The browser's own stays, for its other tabs' forms."""
+        service = self._service
+        if token.startswith(SESSION_PREFIX) or (access := await service.access_of(token)) is None:
+            return None
+        current = request.cookies.get(COOKIE, "").removesuffix(OWN_SECRET)
+        if current.startswith(SESSION_PREFIX) and await service.call(service.queue.access, current) == access:
+            return current
+        return await service.call(service.runtime.begin_session, token)
+
     async def login_once(self, request: Request) -> Response:
         """Sign a user in as an operator through the single-use link that `recovery up` printed."""
         if request.method != "GET":  # A HEAD request from a link scanner must not use up the link.
@@ -174,7 +181,7 @@ class Page:
         if time.monotonic() > valid_until:
             return await self._sign_in_form(request, 403, "/", {}, is_wrong=True)
         create = self._service.queue.create_token
-        token = await self._service.call(create, name, operates=True, answers=True, expires_in=SIGNED_IN_SECONDS)
+        token = await self._service.call(create, name, operates=True, answers=True, expires_in=SESSION_SECONDS)
         if access := await self._service.access_of(token):
             self._site.linked.add(access.token_id)
         return sign_in_response(request, token)
@@ -185,7 +192,8 @@ class Page:
             fields = await read_form(request)
             if COOKIE not in request.cookies:  # The first click has deleted it.
                 return redirect(request, login_path(fields.get("next")))
-            check_form_token(request, fields)
+            if request.headers.get("sec-fetch-site") != "same-origin":  # The tab may be from an earlier sign-in.
+                check_form_token(request, fields)
             if (cookie := request.cookies.get(COOKIE, "")).endswith(OWN_SECRET):
                 await self._service.end_session(cookie.removesuffix(OWN_SECRET))
         except (RecoveryError, Problem) as error:
@@ -224,7 +232,7 @@ def sign_in_response(request: Request, session: str, next_path: str = "/") -> Re
     response.set_cookie(
         COOKIE,
         session + OWN_SECRET,
-        max_age=int(SIGNED_IN_SECONDS),
+        max_age=int(SESSION_SECONDS),
         path=root_of(request) or "/",
         httponly=True,
         samesite="lax",

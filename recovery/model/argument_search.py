@@ -19,8 +19,10 @@ from recovery.model.messages import FUNCTION_KEY
 from recovery.model.secrets import DECIMAL, is_secret, masked
 
 NAMED_VALUE: Final = re.compile(r"""(?P<quote>["'])?(?P<name>[\w-]+)(?(quote)["']\s*[=:]|\s*=)(?P<value>.+)""")
-PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*).*)")
+PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*|<[0-9.]+ [kM]B>).*)")
 """Matches a call that has no arguments, or whose arguments a task list has shortened or masked."""
+MASKED_LINK: Final = re.compile(r"=\*\*\*|:\*\*\*@")
+"""Matches a link's masked parameter or password. It may be all that tells the tasks apart, so it finds none."""
 MONEY_NAME: Final = re.compile("(?i)amount|price|quantity|balance|total|cost|fee|sum")
 CONSTANTS: Final = {"true": True, "false": False, "null": None, "UTC": UTC, "utc": UTC}
 CONSTRUCTORS: Final[dict[str, Any]] = {
@@ -60,11 +62,10 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
     Nested values are searched too. Secrets never match.
     """
-    if PRINTED_CALL.fullmatch(wanted):
+    if PRINTED_CALL.fullmatch(wanted) and not MASKED_LINK.search(wanted):
+        call = printed_call(payload)  # It is masked, so that nobody can guess a secret letter by letter.
         start = wanted.removesuffix("…")  # A terminal may have cut the line.
-        # A masked link would select other tasks too, and an unmasked one could be guessed letter by letter.
-        calls = (printed_call(payload, masks_links=masks_links) for masks_links in (False, True))
-        if all(call.startswith(start) or call.partition("(")[2].startswith(start) for call in calls):
+        if call.startswith(start) or call.partition("(")[2].startswith(start):
             return True
     return any(
         all(any(map(term.matches, _values_in(payload, term.name))) for term in terms) for terms in _readings(wanted)

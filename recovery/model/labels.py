@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from recovery.model.chunks import ChunkPosition, unchanged_text
 from recovery.model.encoding.display import printable, quoted_text
-from recovery.model.excerpts import SHORTENED, with_sizes
+from recovery.model.excerpts import EXCERPT_CHARACTERS, SHORTENED, size_text, with_sizes
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, QueueStatus, Task
 from recovery.model.secrets import masked, masked_urls
@@ -83,9 +83,9 @@ def call_of(task: Task) -> str | None:
     return None if task.function is None else printed_call(task.payload)
 
 
-def printed_call(payload: dict[str, Any], *, masks_links: bool = True) -> str:
+def printed_call(payload: dict[str, Any]) -> str:
     """Format the payload of a task function as a task list shows it."""
-    named = ((name, value) for name, value in masked(payload, in_links=masks_links).items() if name != FUNCTION_KEY)
+    named = ((name, value) for name, value in masked(payload, in_links=True).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={printed_argument(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{payload.get(FUNCTION_KEY, '')}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 
@@ -104,6 +104,8 @@ def printed_argument(value: object) -> str:
     value = with_sizes(value[:ARGUMENT_CHARACTERS] if isinstance(value, list) else value)
     if isinstance(value, str) and (excerpt := SHORTENED.fullmatch(value)):
         return excerpt["size"]
+    if isinstance(value, str) and len(value) > EXCERPT_CHARACTERS:
+        return f"<{size_text(len(value.encode(errors='replace')))}>"
     text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str) else value, ensure_ascii=False)
     return shortened(text, ARGUMENT_CHARACTERS)
 

@@ -280,12 +280,69 @@ def test_15_22_a_library_may_share_a_modules_name_once_the_project_declares_its_
 
 @on_sqlite
 @pytest.mark.release(part="agents")
-@pytest.mark.parametrize(("script", "name"), [("rm src/cart.py", "cart"), ("touch src/till.py", "till")])
-def test_15_22_an_installed_module_whose_name_the_task_has_added_or_deleted_fails_the_attempt(repo, script, name):
+def test_15_22_an_installed_copy_of_a_module_that_the_task_has_deleted_fails_the_attempt(repo):
     python, link = install_cart(repo)
-    install_release(link, f"{name}.py", name)
-    task = repo.task(script, check=f"{python} -c 'import {name}'")
+    install_release(link, "cart.py", "cart")
+    task = repo.task("rm src/cart.py", check=f"{python} -c 'import cart'")
     assert (task.attempts, "the check has tested other code" in task.last_error) == (1, True)
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize(("name", "state"), [("cart-core", "pending"), ("shop", "done")])
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("pyproject.toml", '[tool.poetry]\nversion = "1"\nname = "NAME"\n[[tool.poetry.source]]\nname = "cart"\n'),
+        ("setup.cfg", "[metadata]\nname = NAME\n"),
+        ("setup.py", 'setup(\n    ext_modules=[Extension(name="cart")],\n    name="NAME",\n)\n'),
+    ],
+    ids=["poetry", "cfg", "py"],
+)
+def test_15_22_the_declared_name_decides_even_outside_a_sparse_checkout(repo, file, text, name, state):
+    (repo.folder / "src").mkdir()
+    (repo.folder / "src" / file).write_text(text.replace("NAME", name))
+    python, link = install_cart(repo, "core/cart/__init__.py")
+    install_release(link, "cart/__init__.py", "cart_core")
+    git(repo.folder, "sparse-checkout", "set", "web")
+    assert repo.task("", check=f"{python} -c 'import cart'").state == state
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize(
+    ("files", "imports"),
+    [
+        ("src/redis.py", "src.redis, redis"),
+        ("src/redis.py src/__init__.py", "redis"),
+        ("clients/redis/__init__.py", "redis"),
+        ("test_cart.py", "sys; sys.path.insert(0, sys.argv[1]); import test_cart"),
+    ],
+)
+def test_15_22_a_wrapped_library_and_a_protected_test_are_no_copies(repo, files, imports):
+    python, link = install_cart(repo)
+    install_release(link, "redis.py", "redis")
+    (repo.home / "test_cart.py").touch()
+    script = f"mkdir -p clients/redis; touch {files}"
+    task = repo.task(script, check=f"{python} -c 'import {imports}' {repo.home}")
+    assert task.state == "done", task.last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_18_a_partial_clone_without_its_remote_pauses_the_queue(repo):
+    (repo.folder / "assets").mkdir()
+    (repo.folder / "assets/video").write_text("large\n")
+    repo.commit(repo.folder)
+    git(repo.folder, "config", "uploadpack.allowFilter", "true")
+    git(repo.home, "clone", "-q", "--filter=blob:none", "--sparse", f"file://{repo.folder}", "partial")
+    remote = repo.folder.rename(repo.home / "away")
+    repo.folder = repo.home / "partial"
+    task = repo.task("touch cart", check="test -e assets/video")
+    assert (task.state, task.attempts, "access to the remote" in task.last_error) == ("pending", 0, True)
+    remote.rename(repo.home / "shop")
+    repo.work(check="test -e assets/video")
+    assert (repo.queue.task(task.task_id).state, repo.read("flags")) == ("done", "--session-id")
 
 
 @on_sqlite

@@ -324,9 +324,11 @@ def binary(size_bytes):
         (lambda: binary(3), '{"recovery:bytes": "////"}'),
         (lambda: [binary(300_000), binary(600)], '["<300.0 kB>", "<0.6 kB>"]'),
         (lambda: {"recovery:bytes": f"<6.7 MB> {'/' * 200}…"}, "<5.0 MB>"),  # As in an excerpt of 0.12.0.
+        (lambda: "x" * 100_000, "<100.0 kB>"),
         (lambda: "x" * 400_000, "<400.0 kB>"),
     ],
 )
 def test_8_24_a_call_shows_the_real_size_of_an_upload(queue, image, shown):
     queue.send("default", scan(7, image()))
     assert call_of(listed(queue)[0]) == f"scan(image={shown}, user=7)"
+    assert len(queue.tasks(argument=f"scan(image={shown}, user=7)")) == 1

@@ -58,13 +58,16 @@ def test_8_17_a_session_ends_with_its_token_or_its_time_and_is_then_deleted(queu
             return len(connection.execute(queue.settings.tables.tokens.select()).all())
 
     tokens = [queue.create_token("boss", operates=True, expires_in=seconds) for seconds in (None, 10, None)]
-    sessions = [queue.runtime.begin_session(token, 20) for token in tokens]
+    sessions = [queue.runtime.begin_session(token) for token in tokens]
+    with queue.engine.connect() as connection:  # To 0.12.0, a session looks expired.
+        rows = connection.execute(queue.settings.tables.tokens.select()).all()
+    assert [row.name for row in rows if row.expires_at is None or row.expires_at > clock.now] == ["boss"] * 3
     assert queue.revoke_tokens(queue.access(tokens[0]).token_id) == 1
     assert ([bool(queue.access(session)) for session in sessions], count_rows()) == ([False, True, True], 4)
     clock.advance(11)
     assert [bool(queue.access(session)) for session in sessions] == [False, False, True]
-    clock.advance(10)
+    clock.advance(12 * 3_600)
     assert queue.access(sessions[2]) is None
-    queue.runtime.begin_session(tokens[2], 20)
+    queue.runtime.begin_session(tokens[2])
     assert count_rows() == 3
     assert (queue.revoke_tokens("boss"), count_rows()) == (2, 0)

@@ -11,8 +11,7 @@ import json
 import os
 import re
 import sys
-import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path, PurePath
@@ -20,16 +19,20 @@ from typing import Final
 from urllib.parse import unquote
 
 from recovery.agents.coding.checkouts import Checkout
-from recovery.agents.coding.git import git_records, git_succeeds
+from recovery.agents.coding.git import git, git_records, git_succeeds
 from recovery.agents.programs.runs import read_stream
+from recovery.handlers import Failed
 from recovery.model.encoding.display import one_line
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
-COMMON_NAMES: Final = frozenset(
-    {"conftest", "docs", "examples", "scripts", "setup", "sitecustomize", "tests"} | sys.stdlib_module_names
-)
+COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
 """Module names that are too common to identify an installed module as a copy of the project."""
-PROJECT_FILES: Final = ("pyproject.toml", "setup.cfg", "setup.py")
+PROJECT_NAMES: Final = {
+    "pyproject.toml": re.compile(r"""(?ms)^\[(?:project|tool\.poetry)\](?:(?!^\[).)*?^\s*name\s*=\s*["']([\w.-]+)"""),
+    "setup.cfg": re.compile(r"(?ms)^\[metadata\](?:(?!^\[).)*?^name\s*[=:]\s*([\w.-]+)"),
+    "setup.py": re.compile(r"""(?s)\bsetup\((?:[^()]|\([^()]*\))*?\bname\s*=\s*["']([\w.-]+)["']"""),
+}
+"""The files in which a project declares its name, each with a pattern for that name."""
 INSTALLED: Final = ("site-packages", "dist-packages")
 REMEDY: Final = (
     "Set PYTHONPATH in the command, as in 'PYTHONPATH=$PWD/src pytest', or install the project into a new environment, "
@@ -67,19 +70,20 @@ class ImportWatch:
     def from_other_copies(self, changed_files: Sequence[str]) -> dict[str, bool]:
         """Return `{path: whether the task is at fault}` for the project's modules that did not come from the commit.
 
-        The task is at fault if they came from its own worktree, or if it has deleted the module or chosen its name.
+        The task is at fault if they came from its own worktree, or if it has deleted the module from the commit.
         """
         deleted = set(map(PurePath, changed_files)) - self._files
         imports = self._compiled() | self._observed()
         modules = _modules(self._files | (deleted & self._users_files))
-        lasting_names = _modules(self._files).keys() & _modules(self._users_files).keys()
         misplaced = {}
         for file, name in imports.items():
-            if name in modules and not self._is_from_commit(file):
+            module = modules.get(name.rpartition(".")[2])  # It may be in a namespace package.
+            if module is not None and not self._is_from_commit(file):
                 package = _package_of(file)
                 tops = [top for origin in _origins_of(package) for top in self._working_copies_with(origin)]
-                if tops or not self._is_other_project(package, modules[name]):
-                    misplaced[one_line(str(file))] = self._checkout.worktree in tops or name not in lasting_names
+                if tops or self._is_copy(file, name, package, module, imports):
+                    is_deleted = module.name not in _modules(self._files)
+                    misplaced[one_line(str(file))] = is_deleted or self._checkout.worktree in tops
             for top in self._working_copies_with(file):
                 if (path := file.relative_to(top)) in self._project_files:
                     misplaced[one_line(str(file))] = top == self._checkout.worktree or path in deleted
@@ -92,20 +96,25 @@ class ImportWatch:
         others = (top for top in (path, *path.parents) if top.parent.parent == home.parent and top.parent != home)
         return [top for top in (self._repository, *others, self._checkout.worktree) if path.is_relative_to(top)]
 
-    def _is_other_project(self, package: metadata.Distribution | None, module: PurePath) -> bool:
-        """Return whether an installed package's name differs from the one that the project of `module` declares."""
+    def _is_copy(
+        self, file: Path, name: str, package: metadata.Distribution | None, module: PurePath, imports: Iterable[Path]
+    ) -> bool:
+        """Return whether a file that was imported as `name` is a copy of the project's `module`, and no library."""
+        if (declared := self._declared_name(module)) is not None:
+            return _normalized(declared) in (_normalized(name), package and _normalized(package.name or ""))
+        own = self._checkout.folder / module
+        is_own_imported = any(each.with_suffix("").is_relative_to(own) for each in imports)
+        is_installed = any(part in INSTALLED for part in file.parts)
+        return is_installed and module.parts in ((name,), ("src", name)) and not is_own_imported
+
+    def _declared_name(self, module: PurePath) -> str | None:
+        """Return the name of the nearest project around a module, or None if it declares none."""
+        # The user's own files count, so that they can correct them for a waiting task, and the agent cannot.
         for folder in module.parents:
-            # The user's own file counts, so that they can correct it for a waiting task, and the agent cannot.
-            file = self._repository / folder / "pyproject.toml"
-            if file.exists() or any((self._checkout.folder / folder / name).exists() for name in PROJECT_FILES):
-                with suppress(OSError, ValueError, LookupError, TypeError):
-                    settings = tomllib.loads(file.read_text(encoding="utf-8"))
-                    name = (settings.get("project") or settings["tool"]["poetry"])["name"]
-                    return package is not None and _normalized(name) not in map(
-                        _normalized, (package.name, module.stem)
-                    )
-                break
-        return False
+            for name, pattern in PROJECT_NAMES.items():
+                if declaration := pattern.search(_text_of(self._repository, folder / name)):
+                    return declaration[1]
+        return None
 
     def _compiled(self) -> dict[Path, str]:
         """Return `{file: module name}` for the imports in the bytecode cache. A package stands for its modules."""
@@ -150,6 +159,15 @@ def _origins_of(package: metadata.Distribution | None) -> Iterator[Path]:
             yield Path(unquote(url.removeprefix("file://"))).resolve()
 
 
+def _text_of(repository: Path, file: PurePath) -> str:
+    """Return the text of a file in a working copy, or in its HEAD if a sparse one lacks it, or else ""."""
+    with suppress(OSError):
+        return (repository / file).read_text(errors="replace")
+    with suppress(Failed):
+        return git(repository, "show", f"HEAD:{file.as_posix()}")
+    return ""
+
+
 def _normalized(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
@@ -159,10 +177,8 @@ def _python_files(top: Path) -> set[PurePath]:
 
 
 def _modules(files: set[PurePath]) -> dict[str, PurePath]:
-    """Return the project's outermost modules by import name, such as `shop` and `src.shop` for `src/shop`."""
-    packages = {file.parent for file in files if file.name == "__init__.py"}
-    paths = {path for path in packages if packages.isdisjoint(path.parents) and "tests" not in path.parts}
-    paths |= {file.with_suffix("") for file in files if file.parent.name in ("", "src")}
-    # Any folder above a module may be a namespace package.
-    names = {".".join(path.parts[start:]): path for path in sorted(paths) for start in range(len(path.parts))}
-    return {name: path for name, path in names.items() if name not in COMMON_NAMES and not path.name.startswith("__")}
+    """Return the paths of the project's outermost modules by name, such as `src/shop` for `shop`."""
+    packages = {file.parent for file in files if file.name == "__init__.py" and file.parent.name}
+    paths = packages | {file.with_suffix("") for file in files if file.parent.name in ("", "src")}
+    outermost = (path for path in sorted(paths) if packages.isdisjoint(path.parents) and "tests" not in path.parts)
+    return {path.name: path for path in outermost if path.name not in COMMON_NAMES and not path.name.startswith("__")}

@@ -80,13 +80,15 @@ window.addEventListener("pageshow", (event) => {
   if (event.persisted && document.querySelector("#live input[name=nonce]")) location.reload();
 });
 
-// Back loads the Send form anew, and the browser restores its text. With its first nonce, that text is a duplicate.
-window.addEventListener("pageshow", () => {
-  const nonce = document.querySelector("#send [name=nonce]");
-  if (!nonce) return;
-  const isBack = performance.getEntriesByType("navigation")[0]?.type === "back_forward";
-  if (isBack && history.state?.nonce) nonce.value = history.state.nonce;
-  history.replaceState({ nonce: nonce.value }, "");
+// Back loads the Send form anew, and the browser restores its text. Only an unchanged text gets the last nonce again.
+let lastSent = performance.getEntriesByType("navigation")[0]?.type === "back_forward" ? history.state : null;
+document.addEventListener("submit", ({ target: form }) => {
+  if (form.id !== "send") return;
+  const content = JSON.stringify([...new FormData(form)].filter(([name]) => name !== "form" && name !== "nonce"));
+  const { nonce } = form.elements;
+  if (lastSent) nonce.value = lastSent.content === content ? lastSent.nonce : crypto.getRandomValues(new Uint32Array(3)).join("-");
+  lastSent = { content, nonce: nonce.value };
+  history.replaceState(lastSent, "");
 });
 
 // On a phone, the filters would fill the first screen.

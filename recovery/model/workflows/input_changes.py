@@ -21,7 +21,7 @@ from recovery.model.encoding.canonical import content_hash
 from recovery.model.encoding.comparison import changes, field_names, is_mapped
 from recovery.model.encoding.stored_values import SINGLE_TYPES, class_name, decoded_value, encoded_value, named_class
 from recovery.model.messages import Claim
-from recovery.model.secrets import Secrets, is_secret, masked_urls
+from recovery.model.secrets import Secrets, is_secret, masked_url_secrets
 from recovery.model.workflows.once_arguments import Input, contents_of
 from recovery.model.workflows.step_facts import Facts
 from recovery.model.workflows.step_inputs import DataObjects, attributes_of, uncompared_fields
@@ -135,7 +135,7 @@ class Snapshot:
             containers = [self._encoded_container(key, at) for key, at in changed]
         except (_Unstorable, LookupError, RecursionError):
             return None
-        if any(masked_urls(secrets.masked(text)) != text for text in self._new_texts):
+        if any(masked_url_secrets(secrets.masked(text)) != text for text in self._new_texts):
             return None
         used = {key: self._inputs[key] for key in sorted(self._used)}
         return {

@@ -80,12 +80,9 @@ RERUNS: Final = "reruns:"
 `attempt` is their number from `claimed_at` to `ended_at`, and `reason` is the id of the last one.
 """
 UNPAUSE: Final = "unpause:"
-"""A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses.
-
-Its `owner`, `reason` and `ended_at` are those of the last one.
-"""
-UNPAUSE_TENANT: Final = "unpause_tenant:"
-"""A subject prefix, followed by a queue and a tenant as JSON, for the same kind of entry about one tenant."""
+"""A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
+UNPAUSED: Final = "unpaused:"
+"""A subject prefix, followed by a queue and a tenant or null as JSON, for an entry (number 0) on the last unpause."""
 
 
 class EntryKind(StrEnum):

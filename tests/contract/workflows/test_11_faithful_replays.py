@@ -365,6 +365,16 @@ def test_11_37_a_secret_that_a_step_adds_is_not_stored(queue, engine, name, text
         assert text not in str(connection.exec_driver_sql("SELECT * FROM journal").all())
 
 
+def test_11_37_a_step_may_add_a_url_with_a_user_name(queue):
+    def handler(_, task):
+        task.once(lambda project: project.update(clone="https://ada@git.example/shop.git"), project := {})
+        task.sleep(1)
+        return project
+
+    task = run_request(queue, app_of(request=handler), queue.send("request", {}).task_id)
+    assert (task.state, task.result) == ("done", {"clone": "https://ada@git.example/shop.git"})
+
+
 @pytest.mark.slow
 def test_11_8_keep_steps_with_a_token(queue, remote):  # noqa: F811
     effects = []

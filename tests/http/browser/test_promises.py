@@ -69,6 +69,20 @@ def test_8_17_a_copy_of_the_cookie_is_worthless_after_signing_out(page, url, tok
     sign_in(page, url, token)
 
 
+@pytest.mark.parametrize("url", ["direct"], indirect=True)
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_8_17_signing_out_works_in_a_tab_from_before_another_sign_in(page, url, token, has_expired):
+    page.goto(f"{url}/send")
+    if has_expired:
+        page.context.clear_cookies()
+    before = page.context.cookies()
+    page.context.request.post(f"{url}/login", form={"token": token})
+    assert has_expired or page.context.cookies()[0]["value"] == before[0]["value"]
+    page.get_by_role("button", name="Sign out (boss)").click()
+    expect(page.get_by_label("Token")).to_be_visible()
+    assert page.context.cookies() == []
+
+
 def test_17_13_an_operator_finds_the_busiest_tenant_and_pauses_it_for_a_while(page, url, queue):
     queue.send_all([Message("mail", {}, tenant="a & b")] * 3 + [Message("mail", {}, tenant="small")])
     page.reload()
@@ -79,7 +93,7 @@ def test_17_13_an_operator_finds_the_busiest_tenant_and_pauses_it_for_a_while(pa
     expect(page.locator("#matches")).to_have_text("3 tasks match")
     press(page, "Pause this tenant", why="flood")
     expect(page.get_by_text("This tenant is paused by boss: flood.")).to_be_visible()
-    expect(page.get_by_text("no open task")).to_have_count(0)
+    expect(page.get_by_text("no task")).to_have_count(0)
     press(page, "Unpause this tenant", why="it is <over>")
     expect(page.get_by_text("This tenant was last unpaused at")).to_contain_text("by boss: it is <over>.")
     look(page)
@@ -90,6 +104,9 @@ def test_3_9_an_unpause_on_the_overview_shows_its_name_and_reason(page, url, que
     queue.pause("mail", "ada", "outage")
     page.reload()
     press(page, "Unpause", why="the server is back")
+    page.wait_for_url(f"{url}/tasks?queue=mail")
+    assert not queue.unpause("mail", "deploy")
+    page.reload()
     expect(page.get_by_text("The queue was last unpaused at")).to_contain_text("by boss: the server is back.")
 
 
@@ -98,7 +115,7 @@ def test_17_12_pausing_a_tenant_without_a_task_says_so(page, url, queue):
     page.goto(f"{url}/tasks?queue=mail&tenant=acne")
     press(page, "Pause this tenant")
     expect(page.get_by_text("This tenant is paused by boss.")).to_be_visible()
-    expect(page.get_by_text("This tenant has no open task in this queue.")).to_be_visible()
+    expect(page.get_by_text("This tenant has no task in this queue.")).to_be_visible()
     look(page)
 
 
@@ -109,7 +126,7 @@ def test_8_17_cached_figures_show_their_age(page, url, queue, monkeypatch):
     expect(page.get_by_role("table", name="Functions")).to_be_visible()
     monkeypatch.setattr(chart, "CACHE_FACTOR", 10**9)
     for start in ("Activity", "Last minute: 1 arrived, 1 ended", "Last hour"):
-        expect(page.get_by_text(re.compile(rf"^{start} \(counted \d+ s ago\)"))).to_be_visible()
+        expect(page.get_by_text(re.compile(rf"^{start} \(counted [1-9]\d* s ago\)"))).to_be_visible()
     look(page)
 
 
@@ -138,13 +155,15 @@ def test_8_17_back_and_send_creates_a_task_only_for_new_text(page, url, queue):
         page.go_back()
         expect(page.get_by_label("Task", exact=True)).to_have_value("Invite Ada.")
         assert send() == first
+    for text in ("Invite Bob.", "Invite Ada."):
+        page.go_back()
+        page.get_by_label("Task", exact=True).fill(text)
+        send()
     page.go_back()
-    page.get_by_label("Task", exact=True).fill("Invite Bob.")
-    send()
     page.get_by_role("link", name="Send").click()
     page.get_by_label("Task", exact=True).fill("Invite Ada.")
     send()
-    assert [task.payload["prompt"] for task in queue.tasks()] == ["Invite Ada.", "Invite Bob.", "Invite Ada."]
+    assert [task.payload["prompt"] for task in queue.tasks()] == ["Invite Ada."] * 2 + ["Invite Bob.", "Invite Ada."]
 
 
 def test_8_17_the_errors_of_a_form_use_its_labels(page, url):

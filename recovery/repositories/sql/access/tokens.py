@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import secrets
 from collections.abc import Sequence
 
@@ -25,10 +24,12 @@ SECONDS_MAX = 3_162_240_000.0
 ID_CHARACTERS = 8
 """The number of leading characters of a token's hash that form its id."""
 SESSION_PREFIX = "session_"
-"""Begins the secret of a sign-in to the web page. It has a row like a token's, so 0.12.0 accepts it too."""
-SESSION_OF = '{"session_of": "'
-"""Begins the `rights` of such a row, and is followed by the hash of the token that was used to sign in."""
-HASH_CHARACTERS = 64
+"""Begins the secret of a sign-in to the web page.
+
+A session is stored like a token that has no name and has always been expired, so 0.12.0 neither accepts nor lists it.
+Its `rights` is the hash of the token that was used to sign in.
+"""
+SESSION_SECONDS = 43_200.0
 
 
 class TokenRow(Row):
@@ -81,16 +82,11 @@ class TokenSql(Sql):
         self.execute(sa.insert(self.tables.tokens).values(token_hash=content_hash(token), **values))
         return token
 
-    def begin_session(self, token: str, seconds: float) -> str | None:
-        """Return a new secret that stands for a token on the web page, or None if the token is invalid."""
-        if token.startswith(SESSION_PREFIX) or (row := self._valid_row(content_hash(token))) is None:
-            return None
+    def begin_session(self, token: str) -> str:
+        """Return a new secret that stands for a token on the web page."""
         self._delete_ended_sessions()
         session = SESSION_PREFIX + secrets.token_urlsafe(32)
-        now = self.execute(sa.select(NOW)).scalar_one()
-        rights = json.dumps({"session_of": row.token_hash} | json.loads(row.rights))
-        expires_at = min(now + seconds, row.expires_at or math.inf)
-        values = {"name": row.name, "rights": rights, "created_at": now, "expires_at": expires_at}
+        values = {"name": "", "rights": content_hash(token), "created_at": NOW, "expires_at": 0.0}
         self.execute(sa.insert(self.tables.tokens).values(token_hash=content_hash(session), **values))
         return session
 
@@ -101,9 +97,9 @@ class TokenSql(Sql):
 
     def _delete_ended_sessions(self) -> None:
         tokens = self.tables.tokens
-        token_hash = sa.func.substr(tokens.c.rights, len(SESSION_OF) + 1, HASH_CHARACTERS)
-        is_orphan = token_hash.not_in(sa.select(tokens.alias().c.token_hash))
-        self.execute(sa.delete(tokens).where(self._is_session(), is_orphan | ~self._is_valid()))
+        is_orphan = tokens.c.rights.not_in(sa.select(tokens.alias().c.token_hash))
+        is_over = tokens.c.created_at <= NOW_ONCE - SESSION_SECONDS
+        self.execute(sa.delete(tokens).where(tokens.c.name == "", is_orphan | is_over))
 
     def _check_name_is_free(self, name: str) -> None:
         """Raise InvalidEnvelope if the name for a new token is already used by a webhook.
@@ -125,32 +121,31 @@ class TokenSql(Sql):
 
     def find(self, token: str) -> Access | None:
         """Return the permissions of a token, or of a session's token. None if it is unknown, revoked or expired."""
-        row = self._valid_row(content_hash(token)) if is_text_key(token) else None
-        if row is not None and row.rights.startswith(SESSION_OF):
-            row = self._valid_row(json.loads(row.rights)["session_of"])
-        return None if row is None else _access(row)
-
-    def _valid_row(self, token_hash: str) -> TokenRow | None:
+        if not is_text_key(token):
+            return None
         tokens = self.tables.tokens
-        return self.fetch_first(TokenRow, sa.select(tokens).where(tokens.c.token_hash == token_hash, self._is_valid()))
+        is_token = tokens.c.token_hash == content_hash(token)
+        if token.startswith(SESSION_PREFIX):
+            sessions = tokens.alias().c
+            is_current = (sessions.token_hash == content_hash(token), sessions.created_at > NOW_ONCE - SESSION_SECONDS)
+            is_token = tokens.c.token_hash == sa.select(sessions.rights).where(*is_current).scalar_subquery()
+        row = self.fetch_first(TokenRow, sa.select(tokens).where(is_token, self._is_valid()))
+        return None if row is None else _access(row)
 
     def all(self) -> list[Access]:
         """Return the permissions of each valid token, sorted by the token's name."""
         tokens = self.tables.tokens
         order = (tokens.c.name, tokens.c.created_at, *tokens.primary_key)
-        valid = sa.select(tokens).where(self._is_valid(), ~self._is_session()).order_by(*order)
+        valid = sa.select(tokens).where(self._is_valid()).order_by(*order)
         return [_access(row) for row in self.fetch(TokenRow, valid)]
 
     def revoke(self, name: str) -> int:
         """Delete all tokens with the given name or id, and their sessions. Return the number of tokens."""
         tokens = self.tables.tokens
         has_id = sa.func.substr(tokens.c.token_hash, 1, ID_CHARACTERS) == checked_text(name, "name")
-        count = self.execute(sa.delete(tokens).where((tokens.c.name == name) | has_id, ~self._is_session())).rowcount
+        count = self.execute(sa.delete(tokens).where((tokens.c.name == name) | has_id)).rowcount
         self._delete_ended_sessions()
         return count
-
-    def _is_session(self) -> sa.ColumnElement[bool]:
-        return self.tables.tokens.c.rights.startswith(SESSION_OF, autoescape=True)
 
     def _is_valid(self) -> sa.ColumnElement[bool]:
         expires_at = self.tables.tokens.c.expires_at

@@ -15,7 +15,7 @@ from recovery.model.encoding.canonical import canonical_json
 from recovery.model.exchange import Declined, Unpauses
 from recovery.model.validation import safe_text
 from recovery.repositories.sql.common import Sql
-from recovery.repositories.sql.entries import TASK, UNPAUSE, UNPAUSE_TENANT, EntryKind, TimedEntryRow, of_last_attempt
+from recovery.repositories.sql.entries import TASK, UNPAUSE, UNPAUSED, EntryKind, TimedEntryRow, of_last_attempt
 from recovery.repositories.sql.rows import TaskRow
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -25,10 +25,16 @@ from recovery.storage.schema import Tables, in_state
 class PutOffSql(Sql):
     """Ends the pauses that workers have begun, and frees the tasks that those have put off."""
 
-    def count_unpause(self, queue: str, tenant: str | None, by: str | None, why: str | None) -> None:
-        """Record an unpause. For a whole queue, this tells its workers to end their own pauses: they poll the count."""
+    def count_unpause(self, queue: str, by: str | None) -> None:
+        """Tell a queue's workers to end their own pauses, by incrementing a counter that they poll."""
+        self._count({"number": 0, "subject": UNPAUSE + queue, "fence": 0}, by, None)
+
+    def record_unpause(self, queue: str, tenant: str | None, by: str | None, why: str | None) -> None:
+        """Record who has ended a pause of a queue or of a tenant, and why, in place of the previous record."""
+        self._count(_unpause_key(queue, tenant), by, why)
+
+    def _count(self, key: dict[str, int | str], by: str | None, why: str | None) -> None:
         journal = self.tables.journal
-        key = _unpause_key(queue, tenant)
         entry = {"owner": by or "", "reason": safe_text(why or ""), "claimed_at": NOW, "ended_at": NOW}
         self.execute(self.backend.insert_new(journal, *key).values(**key, **entry, attempt=0))
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
@@ -73,8 +79,7 @@ class PutOffSql(Sql):
 
 
 def _unpause_key(queue: str, tenant: str | None) -> dict[str, int | str]:
-    subject = UNPAUSE + queue if tenant is None else UNPAUSE_TENANT + canonical_json([queue, tenant])
-    return {"number": 0, "subject": subject, "fence": 0}
+    return {"number": 0, "subject": UNPAUSED + canonical_json([queue, tenant]), "fence": 0}
 
 
 @cache
