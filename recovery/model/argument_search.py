@@ -19,10 +19,11 @@ from recovery.model.messages import FUNCTION_KEY
 from recovery.model.secrets import DECIMAL, is_secret, masked
 
 NAMED_VALUE: Final = re.compile(r"""(?P<quote>["'])?(?P<name>[\w-]+)(?(quote)["']\s*[=:]|\s*=)(?P<value>.+)""")
-PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*|<[0-9.]+ [kM]B>).*)")
+PRINTED_CALL: Final = re.compile(r"(?P<word>[\w.]+)(\(\)|[(=].*(…|\*\*\*).*)")
 """Matches a call that has no arguments, or whose arguments a task list has shortened or masked."""
-MASKED_LINK: Final = re.compile(r"=\*\*\*|:\*\*\*@")
-"""Matches a link's masked parameter or password. It may be all that tells the tasks apart, so it finds none."""
+MASKED_LINK: Final = re.compile(r"[=:/](\*\*\*|\*+…)")
+UPLOAD: Final = re.compile(r"<[0-9]+\.[0-9 kMB]*(>(?! )|…)")
+"""These match what a list shows for a link's secret and for binary data. That does not tell tasks apart."""
 MONEY_NAME: Final = re.compile("(?i)amount|price|quantity|balance|total|cost|fee|sum")
 CONSTANTS: Final = {"true": True, "false": False, "null": None, "UTC": UTC, "utc": UTC}
 CONSTRUCTORS: Final[dict[str, Any]] = {
@@ -60,8 +61,10 @@ class Term(NamedTuple):
 def has_argument(payload: Any, wanted: str) -> bool:
     """Return whether a payload matches a search such as `7`, `user_id=7` or `user_id=7, paid=True`.
 
-    Nested values are searched too. Secrets never match.
+    Nested values are searched too. Secrets and sizes never match.
     """
+    if UPLOAD.search(wanted):
+        return False
     if PRINTED_CALL.fullmatch(wanted) and not MASKED_LINK.search(wanted):
         call = printed_call(payload)  # It is masked, so that nobody can guess a secret letter by letter.
         start = wanted.removesuffix("…")  # A terminal may have cut the line.

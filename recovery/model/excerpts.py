@@ -24,8 +24,8 @@ BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
 """The size of payloads and results at which a claim, a purge or another batch takes no further task."""
 EXCERPT_CHARACTERS: Final = 16_000
 START_CHARACTERS: Final = 200
-SHORTENED: Final = re.compile(r"(?s)(?P<size><(?P<number>[0-9]+\.[0-9]) (?P<unit>[kM])B>)( .*…)?")
-"""Matches what an excerpt has in place of a long value."""
+SIZE: Final = re.compile(r"<(?P<number>[0-9]+\.[0-9]) (?P<unit>[kM])B>")
+"""Matches the size that stands for binary data, or that precedes the start of a long value."""
 EXCERPTS_HEADER: Final = "Recovery-Excerpts"
 """The request header with which the command asks the service for excerpts. An older service ignores it."""
 
@@ -83,7 +83,7 @@ def with_sizes(value: Any) -> Any:
     if len(value) > 1 or not isinstance(text := value.get(BYTES_KEY), str) or len(text) <= START_CHARACTERS:
         return {name: with_sizes(member) for name, member in value.items()}
     characters: float = len(text)
-    if stored := SHORTENED.fullmatch(text):  # An excerpt of 0.12.0 has the size of the Base64 text.
+    if stored := SIZE.match(text):  # An excerpt of 0.12.0 has the size of the Base64 text.
         characters = float(stored["number"]) * (1e6 if stored["unit"] == "M" else 1e3)
     return f"<{size_text(round(characters * 3 / 4))}>"
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from recovery.model.chunks import ChunkPosition, unchanged_text
 from recovery.model.encoding.display import printable, quoted_text
-from recovery.model.excerpts import EXCERPT_CHARACTERS, SHORTENED, size_text, with_sizes
+from recovery.model.excerpts import SIZE, with_sizes
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, QueueStatus, Task
 from recovery.model.secrets import masked, masked_urls
@@ -100,12 +100,10 @@ def chunks_of(task: Task, position: ChunkPosition) -> str:
 
 
 def printed_argument(value: object) -> str:
-    """Format an argument as a task list shows it: as JSON, shortened if it is long. An upload is its size."""
+    """Format an argument as a task list shows it: as JSON, shortened if it is long. Binary data is its size."""
     value = with_sizes(value[:ARGUMENT_CHARACTERS] if isinstance(value, list) else value)
-    if isinstance(value, str) and (excerpt := SHORTENED.fullmatch(value)):
-        return excerpt["size"]
-    if isinstance(value, str) and len(value) > EXCERPT_CHARACTERS:
-        return f"<{size_text(len(value.encode(errors='replace')))}>"
+    if isinstance(value, str) and SIZE.fullmatch(value):
+        return value
     text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str) else value, ensure_ascii=False)
     return shortened(text, ARGUMENT_CHARACTERS)
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
+from recovery.model.argument_search import MASKED_LINK, UPLOAD
 from recovery.model.excerpts import BATCH_BYTES_MAX
 from recovery.model.filters import TaskFilter
 from recovery.model.inputs.new_messages import HOOK_PREFIX
@@ -58,6 +59,13 @@ def search_note(queue: Queue, wanted: TaskFilter) -> str | None:
         return None
     count = database_runtime(queue).large_payloads(wanted).task_count
     return f"The search skipped the long values in {count:,} large payload{'s' * (count > 1)}." if count else None
+
+
+def why_nothing_matches(wanted: TaskFilter) -> str:
+    """Return advice if a search has something that cannot match, or else an empty text."""
+    text = wanted.argument or wanted.text or ""
+    is_vague = MASKED_LINK.search(text) or UPLOAD.search(text)
+    return "A masked link or a size matches no task. Search for another argument." if is_vague else ""
 
 
 def retry_batch_size(queue: Queue, wanted: TaskFilter, count_max: int = RETRY_BATCH) -> int:

@@ -272,7 +272,7 @@ def test_15_22_a_library_may_share_a_modules_name_once_the_project_declares_its_
     install_release(link, "cart.py", "cart")
     check = f"{python} -c 'import cart'"
     task = repo.task("", check=check)
-    assert "[project] name in pyproject.toml" in task.last_error
+    assert "[project] name in the pyproject.toml of their own checkout" in task.last_error
     (repo.folder / "pyproject.toml").write_text('[project]\nname = "shop"\n')
     repo.work(check=check)
     assert repo.queue.task(task.task_id).state == "done"
@@ -326,6 +326,55 @@ def test_15_22_a_wrapped_library_and_a_protected_test_are_no_copies(repo, files,
     script = f"mkdir -p clients/redis; touch {files}"
     task = repo.task(script, check=f"{python} -c 'import {imports}' {repo.home}")
     assert task.state == "done", task.last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+@pytest.mark.parametrize("layout", ["another clone", "computed name", "stray init"])
+def test_15_22_a_copy_is_known_whatever_the_layout(repo, layout):
+    if layout == "computed name":
+        (repo.folder / "setup.py").write_text("setup(name=NAME)\n")
+    else:
+        (repo.folder / "pyproject.toml").write_text('[project]\nname = "acme-cart"\n')
+    python, link = install_cart(repo)
+    if layout == "another clone":
+        git(repo.home, "clone", "-q", "shop", "mine")
+        link.write_text(str(repo.home / "mine/src"))
+    else:
+        install_release(link, "cart.py", "acme_cart")
+    script = "touch src/__init__.py" if layout == "stray init" else ""
+    task = repo.task(script, check=f"{python} -c 'import cart, src.cart'")
+    assert (task.state, "cart.py instead of the commit" in task.last_error) == ("pending", True)
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_22_the_finder_of_an_editable_installation_is_no_copy(repo):
+    (repo.folder / "pyproject.toml").write_text('[project]\nname = "cart"\n')
+    python, link = install_cart(repo)
+    install_release(link, "__editable___cart_finder.py", "cart")
+    url = f'{{"dir_info": {{"editable": true}}, "url": "{repo.folder.as_uri()}"}}'
+    link.with_name("cart-1.dist-info").joinpath("direct_url.json").write_text(url)
+    task = repo.task("", check=f"cd src && {python} -c 'import __editable___cart_finder, cart'")
+    assert task.state == "done", task.last_error
+
+
+@on_sqlite
+@pytest.mark.release(part="agents")
+def test_15_18_a_check_gets_the_users_submodule_at_the_revision_of_the_commit(repo):
+    (repo.folder / "library/README").write_text("later\n")
+    repo.commit(repo.folder / "library")
+    assert repo.task("", check="grep first library/README").state == "done"
+    (repo.home / "library/NEWS").write_text("new\n")
+    repo.commit(repo.home / "library")
+    revision = git(repo.home / "library", "rev-parse", "HEAD").strip()
+    git(repo.folder, "update-index", "--cacheinfo", f"160000,{revision},library")
+    git(repo.folder, "commit", "-qm", "Pulled")
+    task = repo.task("", check="test -e library/NEWS")
+    assert (task.state, task.attempts, "Run `git fetch` there" in task.last_error) == ("pending", 0, True)
+    git(repo.folder / "library", "fetch", "-q")
+    repo.work(check="test -e library/NEWS")
+    assert repo.queue.task(task.task_id).state == "done"
 
 
 @on_sqlite

@@ -324,11 +324,25 @@ def binary(size_bytes):
         (lambda: binary(3), '{"recovery:bytes": "////"}'),
         (lambda: [binary(300_000), binary(600)], '["<300.0 kB>", "<0.6 kB>"]'),
         (lambda: {"recovery:bytes": f"<6.7 MB> {'/' * 200}…"}, "<5.0 MB>"),  # As in an excerpt of 0.12.0.
-        (lambda: "x" * 100_000, "<100.0 kB>"),
-        (lambda: "x" * 400_000, "<400.0 kB>"),
+        (lambda: "x" * 100_000, f'"{"x" * 38}…'),
+        (lambda: "x" * 400_000, f'"<400.0 kB> {"x" * 27}…'),
     ],
 )
 def test_8_24_a_call_shows_the_real_size_of_an_upload(queue, image, shown):
     queue.send("default", scan(7, image()))
     assert call_of(listed(queue)[0]) == f"scan(image={shown}, user=7)"
-    assert len(queue.tasks(argument=f"scan(image={shown}, user=7)")) == 1
+
+
+def test_8_2_a_size_selects_no_task(queue):
+    queue.send("default", scan(7, binary(3_000)))
+    queue.send("default", scan(8, binary(300_000)))
+    for search in (
+        "scan(image=<3.0 kB>, user=7)",
+        "image=<300.0 kB>",
+        "scan(image=<3.0 kB>, us…",
+        "scan(image=<3.0 k…",
+    ):
+        with reading(Reading.EXCERPTS_ONLY):
+            assert queue.tasks(argument=search) == []
+        assert queue.tasks(argument=search) == []
+    assert len(queue.tasks(argument="user=7")) == 1

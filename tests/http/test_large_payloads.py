@@ -98,3 +98,8 @@ def test_a_bulk_retry_is_bounded_in_bytes(queue, monkeypatch):
     queue.send_all([Message("default", MAIL), Message("small", {})])
     assert selection.retry_batch_size(queue, TaskFilter(state="pending")) == 3
     assert selection.retry_batch_size(queue, TaskFilter(queue="small")) == selection.RETRY_BATCH
+
+
+def test_8_2_a_search_for_a_size_says_why_it_finds_nothing(command, api):
+    assert "or a size matches no task" in command.run("list", "--argument", "data=<5.0 MB>").err
+    assert "or a size matches no task" in Visitor(api, "ops", operates=True).get("/tasks?q=data%3D%3C5.0+MB%3E").text

@@ -230,6 +230,7 @@ def test_8_21_a_steps_label_is_masked_before_it_is_shortened(open_queue):
         ("https://host/?next=%2Fa%3Fpage%3D2&to=ada%40example.org", None),
         ("https://host/@ada and https://host,ada@example.org", None),
         ("https://host|ada@example.org https://host/?q=%7B%22max_tokens%22%3A5%7D", None),
+        (r"https://host;ada@example.org https://host\nada@example.org", None),
         ("ssh://git@host/repo.git or postgresql://shop@host/shop", None),
     ],
 )
@@ -243,4 +244,4 @@ def test_8_21_a_search_cannot_guess_a_token_letter_by_letter(open_queue):
     queue.send("default", {"recovery:function": "clone", "url": "https://hunter2@host"})
     searches = ('clone(url="https://…', 'clone(url="https://h…', 'clone(url="https://x…', "https://hunter2@host")
     assert [len(queue.tasks(argument=search)) for search in searches] == [1, 0, 0, 1]
-    assert len(queue.tasks(argument='clone(url="https://***@host")')) == 1
+    assert [queue.tasks(argument=f'clone(url="https://{rest}') for rest in ('***@host")', "**…")] == [[], []]

@@ -25,7 +25,9 @@ from recovery.handlers import Failed
 from recovery.model.encoding.display import one_line
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
-COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
+COMMON_NAMES: Final = frozenset(
+    {"conftest", "docs", "examples", "scripts", "setup", "sitecustomize", "tests"} | sys.stdlib_module_names
+)
 """Module names that are too common to identify an installed module as a copy of the project."""
 PROJECT_NAMES: Final = {
     "pyproject.toml": re.compile(r"""(?ms)^\[(?:project|tool\.poetry)\](?:(?!^\[).)*?^\s*name\s*=\s*["']([\w.-]+)"""),
@@ -33,11 +35,14 @@ PROJECT_NAMES: Final = {
     "setup.py": re.compile(r"""(?s)\bsetup\((?:[^()]|\([^()]*\))*?\bname\s*=\s*["']([\w.-]+)["']"""),
 }
 """The files in which a project declares its name, each with a pattern for that name."""
+EDITABLE: Final = re.compile(r'"editable":\s*true')
+TEST_MODULE: Final = re.compile(r"test(_.*)?|.*_test")
 INSTALLED: Final = ("site-packages", "dist-packages")
 REMEDY: Final = (
     "Set PYTHONPATH in the command, as in 'PYTHONPATH=$PWD/src pytest', or install the project into a new environment, "
     "as in 'uv run python -m pytest'. Keep tests that the agent must not change outside the repository. If "
-    "that file belongs to another project, give yours a different [project] name in pyproject.toml."
+    "that file belongs to another project, the user must put a different [project] name in the pyproject.toml of their "
+    "own checkout."
 )
 
 
@@ -75,14 +80,15 @@ class ImportWatch:
         deleted = set(map(PurePath, changed_files)) - self._files
         imports = self._compiled() | self._observed()
         modules = _modules(self._files | (deleted & self._users_files))
+        released = self._released_files(imports)
         misplaced = {}
         for file, name in imports.items():
             module = modules.get(name.rpartition(".")[2])  # It may be in a namespace package.
-            if module is not None and not self._is_from_commit(file):
+            if (module is not None or file in released) and not self._is_from_commit(file):
                 package = _package_of(file)
                 tops = [top for origin in _origins_of(package) for top in self._working_copies_with(origin)]
-                if tops or self._is_copy(file, name, package, module, imports):
-                    is_deleted = module.name not in _modules(self._files)
+                if tops or file in released or (module and self._is_copy(file, name, package, module, imports)):
+                    is_deleted = module is not None and module.name not in _modules(self._files)
                     misplaced[one_line(str(file))] = is_deleted or self._checkout.worktree in tops
             for top in self._working_copies_with(file):
                 if (path := file.relative_to(top)) in self._project_files:
@@ -100,21 +106,33 @@ class ImportWatch:
         self, file: Path, name: str, package: metadata.Distribution | None, module: PurePath, imports: Iterable[Path]
     ) -> bool:
         """Return whether a file that was imported as `name` is a copy of the project's `module`, and no library."""
-        if (declared := self._declared_name(module)) is not None:
-            return _normalized(declared) in (_normalized(name), package and _normalized(package.name or ""))
+        if not any(part in INSTALLED for part in file.parts):  # Such as another clone, or the user's protected tests.
+            return module.match(name.replace(".", "/")) and not TEST_MODULE.fullmatch(name)
+        for folder in module.parents:
+            # A `setup.py` may compute the name, which is then taken to be the module's.
+            computed = module.name if _text_of(self._repository, folder / "setup.py") else None
+            if declared := self._declared_name(folder) or computed:
+                return _normalized(declared) in (_normalized(name), package and _normalized(package.name or ""))
         own = self._checkout.folder / module
         is_own_imported = any(each.with_suffix("").is_relative_to(own) for each in imports)
-        is_installed = any(part in INSTALLED for part in file.parts)
-        return is_installed and module.parts in ((name,), ("src", name)) and not is_own_imported
+        return module.parts in ((name,), ("src", name)) and not is_own_imported
 
-    def _declared_name(self, module: PurePath) -> str | None:
-        """Return the name of the nearest project around a module, or None if it declares none."""
+    def _released_files(self, imports: Iterable[Path]) -> set[Path]:
+        """Return the files of the installed packages that have a name which the project declares."""
+        places = {str(each) for file in imports for each in file.parents if each.name in INSTALLED}
+        tracked = git_records(self._checkout.folder, "ls-files", "-z", *(f":(glob)**/{name}" for name in PROJECT_NAMES))
+        folders = {PurePath(), *(PurePath(file).parent for file in tracked if "tests" not in PurePath(file).parts)}
+        names = filter(None, map(self._declared_name, folders))
+        packages = (package for name in names for package in metadata.distributions(name=name, path=list(places)))
+        # The files of an editable installation only lead to the source.
+        copies = (each for each in packages if not EDITABLE.search(each.read_text("direct_url.json") or ""))
+        return {Path(str(path.locate())) for package in copies for path in package.files or ()}
+
+    def _declared_name(self, folder: PurePath) -> str | None:
+        """Return the name that a project in this folder declares, or None."""
         # The user's own files count, so that they can correct them for a waiting task, and the agent cannot.
-        for folder in module.parents:
-            for name, pattern in PROJECT_NAMES.items():
-                if declaration := pattern.search(_text_of(self._repository, folder / name)):
-                    return declaration[1]
-        return None
+        matches = (pattern.search(_text_of(self._repository, folder / name)) for name, pattern in PROJECT_NAMES.items())
+        return next((match[1] for match in matches if match), None)
 
     def _compiled(self) -> dict[Path, str]:
         """Return `{file: module name}` for the imports in the bytecode cache. A package stands for its modules."""
