@@ -16,6 +16,7 @@ app = recovery.App(session=Session, principal="relay")
 app.queue("webhooks", slots=10)
 ALLOW_PRIVATE = os.environ.get("RELAY_ALLOW_PRIVATE") == "1"
 DEAD_AFTER_SECONDS = 5 * 86_400
+DISABLED = "the endpoint is disabled"
 
 
 class Base(DeclarativeBase):
@@ -61,27 +62,33 @@ def publish(session, customer_id: int, kind: str, data: dict) -> None:
 
 def disable(session, endpoint_id: int) -> None:
     session.execute(sa.update(Endpoint).filter_by(id=endpoint_id).values(is_enabled=False))
-    app.get_queue().on(session).cancel(queue="webhooks", tenant=endpoint_id, why="the endpoint was disabled")
+    app.get_queue().on(session).cancel(queue="webhooks", tenant=endpoint_id, why=DISABLED)
 
 
 def enable(session, endpoint_id: int) -> None:
     session.execute(sa.update(Endpoint).filter_by(id=endpoint_id).values(is_enabled=True, failing_since=None))
     queue = app.get_queue().on(session)
-    for state in ("failed", "cancelled"):
-        page = [None]
-        while page := queue.tasks(queue="webhooks", tenant=endpoint_id, state=state, after=page[-1]):
-            for task in page:
-                if task.retried_as is None and task.resolved_at is None:
-                    queue.retry(task.task_id)
+    page = [None]
+    while page := queue.tasks(queue="webhooks", tenant=endpoint_id, state="cancelled", limit=1000, after=page[-1]):
+        if missed := [task.task_id for task in page if task.reason == DISABLED and task.retried_as is None]:
+            queue.retry_batch(missed)
+
+
+def cancel_if_disabled(task_id: str, endpoint_id: int) -> None:
+    with Session.begin() as session:  # A function cannot cancel itself in its own session.
+        endpoint = session.get(Endpoint, endpoint_id, with_for_update=True)  # `enable` must come before or after.
+        if endpoint is None or not endpoint.is_enabled:
+            app.get_queue().on(session).cancel(task_id, why=DISABLED)
 
 
 @app.task(queue="webhooks", tenant="{endpoint_id}", session=True, claim=True, reply_to=None)
 def deliver(session, claim, endpoint_id: int, event_id: int):
     endpoint = session.get(Endpoint, endpoint_id)
     event = session.get(Event, event_id)
-    if endpoint is None or not endpoint.is_enabled:
-        return recovery.Permanent("The endpoint is disabled or deleted.")
     session.close()  # Hold no database connection during the request.
+    if endpoint is None or not endpoint.is_enabled:
+        cancel_if_disabled(claim.task_id, endpoint_id)
+        return recovery.Later(0, DISABLED)
     sent = post_webhook(
         endpoint.url, event.body, webhook_id=event.webhook_id, secret=endpoint.secret, allow_private=ALLOW_PRIVATE
     )
@@ -92,6 +99,7 @@ def deliver(session, claim, endpoint_id: int, event_id: int):
     has_given_up = sent.is_permanent or (isinstance(ending, recovery.Retry) and claim.is_last_attempt)
     if sent.status == 410 or (has_given_up and failing_seconds > DEAD_AFTER_SECONDS):
         disable(session, endpoint_id)
+        return recovery.Later(0, DISABLED)  # Its next run cancels this task too.
     return ending
 
 

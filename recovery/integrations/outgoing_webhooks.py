@@ -235,7 +235,9 @@ def _request(
     for name, value in pairs:
         if not (isinstance(name, str) and isinstance(value, str)):
             kind = type(value if isinstance(name, str) else name).__name__
-            raise InvalidEnvelope(f"headers must be text, not {kind}. Convert it with str().", field="headers")
+            raise InvalidEnvelope(
+                f"headers must be text, not {kind}. Use str(), or decode() for bytes.", field="headers"
+            )
         if not (HEADER_NAME.fullmatch(name) and HEADER_VALUE.fullmatch(value)):
             raise InvalidEnvelope(
                 "webhook_id and headers must be printable ASCII text, without line breaks.", field="headers"

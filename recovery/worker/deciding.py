@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -34,6 +34,10 @@ CHUNK_DROPPED: Final = (
     "{caller} called {name!r} directly, which ran one chunk and returned NextChunk. Unless you have sent the rest of "
     "that job, it never runs. Send it as a task instead, or return its result if it continues the same job."
 )
+ENDING_DROPPED: Final = (
+    "{caller} called {name!r} directly, which returned {kind}, but the task is done. Unless you have handled that "
+    "failure, its work is lost. Return or raise what it returns, or send it as a task instead."
+)
 UNCHANGED_CHUNKS_MAX: Final = 4
 
 
@@ -56,8 +60,8 @@ class Decider:
             warn_once(PROGRESS_BLOCKED.format(name=attempt.callee.name))
         decide = self._decide_single if attempt.callee.batch is None else self._decide_batch
         ending, error = decide(attempt, result, raised)
-        if ending.kind is Kind.DONE and attempt.unfinished_jobs:
-            _warn_of_dropped_chunks(attempt)
+        if ending.kind is Kind.DONE and (attempt.unfinished_jobs or attempt.direct_endings):
+            _warn_of_dropped_results(attempt, result)
         return ending, error
 
     def _decide_batch(
@@ -219,7 +223,12 @@ def _warn_unless_advancing(attempt: Attempt, chunk: handlers.NextChunk, changes:
         warn_once(NOT_ADVANCING.format(name=attempt.callee.name))
 
 
-def _warn_of_dropped_chunks(attempt: Attempt) -> None:
+def _warn_of_dropped_results(attempt: Attempt, result: object) -> None:
     caller = "A handler" if attempt.callee.name is None else repr(attempt.callee.name)
     for name in tuple(attempt.unfinished_jobs):
         warn_once(CHUNK_DROPPED.format(caller=caller, name=name))
+    values = result.values() if isinstance(result, Mapping) else result if isinstance(result, list) else ()
+    kept = set(map(id, values))
+    for name, ending in tuple(attempt.direct_endings):
+        if id(ending) not in kept:
+            warn_once(ENDING_DROPPED.format(caller=caller, name=name, kind=type(ending).__name__))

@@ -138,18 +138,24 @@ def test_an_endpoint_is_disabled_after_days_of_nothing_but_failures(relay, serve
     assert use_all_attempts(relay) == [False, True]
 
 
-def test_a_retry_fails_while_the_endpoint_is_disabled_and_enable_sends_each_event_once(relay, server):
+def test_disabling_needs_no_attention_and_enable_sends_only_what_it_has_ended(relay, server):
     publish(relay, server, ["gone"], 120)
     queue = relay.app.get_queue()
+    queue.cancel(queue.tasks(argument="event_id=7")[0].task_id, why="withdrawn")
     assert use_all_attempts(relay) == [False]
-    queue.retry(queue.tasks(state="failed")[0].task_id)
+    queue.retry(queue.tasks(argument="event_id=1")[0].task_id)
     use_all_attempts(relay)
-    assert (queue.count_tasks(state="done"), queue.count_tasks(state="failed")) == (0, 2)
+    assert (queue.count_tasks(), queue.count_tasks(state="cancelled"), list(queue.overview().attention)) == (
+        121,
+        121,
+        [],
+    )
+    assert rows(relay, relay.Attempt.status) == [(410,)]
     server.statuses.clear()
     with relay.Session.begin() as session:
         relay.enable(session, 1)
-    assert (use_all_attempts(relay), queue.count_tasks(state="done")) == ([True], 120)
-    assert len(set(server.received["gone"])) == 120
+    assert (use_all_attempts(relay), queue.count_tasks(state="done")) == ([True], 119)
+    assert {number for _, number in server.received["gone"]} == set(range(120)) - {6}
 
 
 def test_a_new_row_gets_no_id_of_a_deleted_one(relay, server):

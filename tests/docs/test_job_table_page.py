@@ -36,4 +36,5 @@ def test_each_open_row_gets_one_task_and_follows_its_ending(open_queue, database
         counted = sorted(session.execute(counts))
     assert counted == [("cancelled", 1, 1), ("done", 601, 600), ("failed", 1, 0), ("queued", 2, 2)]
     assert queue.count_tasks(function="export") == 604
+    assert queue.count_tasks(function="export", state="failed") == 1  # The replaced one has done nothing.
     names["engine"].dispose()

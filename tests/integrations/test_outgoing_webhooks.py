@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from recovery import App, InvalidEnvelope, Later, Misconfigured, Permanent, Retry
-from recovery.handlers import Stopped
+from recovery.handlers import Stopped, current, should_stop
 from recovery.integrations.outgoing_webhooks import post_webhook, post_webhook_async
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite, wait_for
@@ -349,3 +349,26 @@ def test_14_24_an_interruption_ends_the_call_but_not_a_cleanup(open_queue, site,
     task = queue.task(task_id)
     expected = {"cancel": ("cancelled", 1), "timeout": ("pending", 1), "stop": ("pending", 0)}
     assert (cleanups, (task.state, task.attempts)) == ([204], expected[cause])
+
+
+@pytest.mark.slow
+@on_sqlite
+@pytest.mark.parametrize("asks", [True, False])
+def test_14_24_a_call_after_a_cancel_is_a_cleanup_only_if_the_handler_knows(open_queue, site, asks):
+    site.listen()
+    queue, app, ended = open_queue(principal="shop", clock=None), App(), threading.Event()
+    app.queue("default", slots=2)
+
+    @app.task(claim=True)
+    def export(claim):
+        queue.cancel(claim.task_id)
+        wait_for(should_stop if asks else lambda: current.get().interruption)
+        try:
+            post()
+        finally:
+            ended.set()
+
+    queue.send(export.message())
+    with running(queue, app):
+        assert ended.wait(60)
+    assert len(site.requests) == asks

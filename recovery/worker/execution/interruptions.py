@@ -44,7 +44,7 @@ class Patience(Enum):
 class Interrupts:
     """Whether one attempt has to stop, and whether its handler knows that.
 
-    Any thread may write the request and the patience, under `_lock`. The three flags are set without it, because a
+    Any thread may write the request and the patience, under `_lock`. The four flags are set without it, because a
     signal handler must not take a lock. Only `begin_hooks` clears any of them, after the handler has ended.
     """
 
@@ -57,6 +57,8 @@ class Interrupts:
     _is_closed = False
 
     _was_told_to_stop = False
+    was_reported = False
+    """Whether `should_stop` has reported the request, and not just that the worker is stopping."""
     _was_delivered = False
     _is_result_distrusted = False
 
@@ -99,7 +101,7 @@ class Interrupts:
         with self._lock:
             self.hooks_began_at = now
             self.requested = None
-            self._was_delivered = self._is_result_distrusted = False
+            self.was_reported = self._was_delivered = self._is_result_distrusted = False
             if self.patience is Patience.STUCK:
                 self.patience = Patience.WAITING
 
@@ -110,7 +112,8 @@ class Interrupts:
 
     def should_stop(self) -> bool:
         """Tell the handler whether to return soon, because it was interrupted or the worker is stopping."""
-        should_stop = self.requested is not None or self.is_worker_stopping()
+        self.was_reported = self.requested is not None
+        should_stop = self.was_reported or self.is_worker_stopping()
         self._was_told_to_stop |= should_stop
         return should_stop
 

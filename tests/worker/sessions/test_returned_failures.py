@@ -1,6 +1,5 @@
 """A function returns `Retry`, `Later` or `Permanent`, and its session is committed with that ending (clause 4.51)."""
 
-import asyncio
 from contextlib import contextmanager
 from contextvars import Context
 from threading import Thread
@@ -8,7 +7,7 @@ from threading import Thread
 import pytest
 import sqlalchemy as sa
 
-from recovery import App, Later, NextChunk, Permanent, Retry, progress, report_cost
+from recovery import Later, NextChunk, Permanent, Retry, progress, report_cost
 from recovery.testing import run_claimable, sent
 from tests.plugins.commands import wait_for
 from tests.worker.running import running
@@ -207,33 +206,31 @@ def test_4_51_an_ending_among_a_batchs_values_rolls_its_session_back(shop):
 
 
 @plain
-@pytest.mark.parametrize(
-    ("caller", "state", "points"), [("ignores", "pending", []), ("returns", "pending", [7]), ("handles", "done", [7])]
-)
-def test_4_51_a_direct_call_raises_the_ending(shop, caller, state, points):
-    record = shop.task(name="record")(lambda session: session.add(Point(order_id=7)) or Retry(30))
+@pytest.mark.parametrize(("is_dropped", "state"), [(True, "done"), (False, "pending")])
+def test_4_51_a_direct_call_returns_the_ending_and_dropping_it_warns(shop, caplog, backend, is_dropped, state):
+    name = f"record_{backend}_{is_dropped}"  # Each text is logged once in a process.
+    record = shop.task(name=name)(lambda session: session.add(Point(order_id=7)) or Retry(30))
 
     @shop.task()
     def calls(session):
-        try:
-            record(session)
-        except Retry as ending:
-            if caller == "ignores":
-                raise
-            return ending if caller == "returns" else None
+        ending = record(session)
+        return None if is_dropped else ending
 
-    assert (shop.run(calls.message()).state, shop.points()) == (state, points)
+    assert (shop.run(calls.message()).state, shop.points()) == (state, [7])
+    assert ("which returned Retry" in caplog.text) == is_dropped
 
 
-def test_4_51_a_direct_call_of_a_coroutine_raises_the_ending():
-    @App().task
-    async def record(fails: bool):
-        return Later(30) if fails else 7
+@plain
+def test_4_51_a_batch_can_return_the_endings_of_direct_calls(shop, caplog):
+    mailed = []
+    mail = shop.app.task(name="mail")(lambda number: mailed.append(number) or (Permanent() if number == 2 else None))
 
-    with pytest.raises(Later):
-        asyncio.run(record(True))
-    assert asyncio.run(record(False)) == 7
-    record(True).close()  # Python must not warn of a coroutine that was never awaited.
+    @shop.app.task(batch=10, queue="all")
+    def mail_all(ids: list[int]):
+        return [mail(number) for number in ids]
+
+    shop.queue.send(mail_all.message([1]))
+    assert (shop.run(mail_all.message([2])).state, mailed, "directly" in caplog.text) == ("failed", [1, 2], False)
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
