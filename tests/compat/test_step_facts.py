@@ -11,7 +11,7 @@ from tests.plugins.commands import ROOT, unpack_release
 
 pytestmark = pytest.mark.slow
 SHOP = """
-import dataclasses, decimal, os, sys, time, pydantic, recovery
+import dataclasses, datetime, decimal, os, sys, time, pydantic, recovery
 from pydantic_ai import Agent
 from recovery.integrations.pydantic_ai import Durable
 from recovery.testing import run_claimable
@@ -35,6 +35,16 @@ def counts():
 def secret():
     return pydantic.SecretStr("key")
 
+@dataclasses.dataclass
+class Refund:
+    cents: int
+
+def settle() -> Cart | Refund:
+    return Refund(1)
+
+def start() -> datetime.datetime:
+    return datetime.datetime(2030, 1, 2)
+
 @app.handler("default")
 async def flow(payload, task):
     cart, order = Cart(20), {}
@@ -57,11 +67,16 @@ async def flow(payload, task):
                 got = await task.once(counts.function)
             case "keys of a call":
                 got = await task.named("counts").call(counts.message())
+            case "name" | "name of a wait":
+                steps = task.named(f"charge {await task.once(start)}")
+                got = await (steps.once(int) if payload["case"] == "name" else steps.call(price.message())) and 0
+            case "union":
+                got = await task.once(settle)
             case "damage":
                 await task.call(secret.message())
     except Exception:
         return "compensated"
-    await task.ask("boss", "Go on?")
+    await task.named("ok").ask("boss", "Go on?")
     return repr(got)
 
 clock = recovery.ManualClock(time.time() + 3600 * int(sys.argv[2]))
@@ -101,7 +116,9 @@ COMMON = ["price", "dict", "deps", "other argument", "other deps"]
 
 
 def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(open_queue, work):
-    tasks = outcomes(open_queue(principal="shop"), work, "old", "new", COMMON)
+    tasks = outcomes(open_queue(principal="shop"), work, "old", "new", [*COMMON, "name", "union"])
+    assert "may be step 2 under another name" in tasks.pop("name").reason
+    assert "may not show its class" in tasks.pop("union").reason
     prices = "[Decimal('9.99'), Decimal('9.99')]"
     assert [task.result for task in tasks.values()] == [prices, "{'cents': 20}", "1", None, None]
     assert all("differs" in tasks[case].reason for case in COMMON[3:])
@@ -109,7 +126,7 @@ def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(op
 
 def test_11_6_the_last_release_goes_on_rightly_or_leaves_the_request(open_queue, work):
     queue = open_queue(principal="shop")
-    newer = {"dataclass": "15", "keys": "{7: 1}", "keys of a call": "{7: 1}"}
+    newer = {"dataclass": "15", "keys": "{7: 1}", "keys of a call": "{7: 1}", "name": "0", "name of a wait": "0"}
     tasks = outcomes(queue, work, "new", "old", [*COMMON, *newer])
     assert [tasks[case].result for case in COMMON] == ["['9.99', '9.99']", "{'cents': 20}", "1", None, None]
     assert all("differs" in tasks[case].reason for case in COMMON[3:])

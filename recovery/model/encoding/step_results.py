@@ -3,30 +3,36 @@
 A result is stored as plain JSON. Its **types** are stored beside it, as a JSON object with any of:
 
 - `details`: as for an argument. It is present if the result fits its function's return annotation.
-- `class`: the result's own class, if that is a subclass of the annotated one.
-- `value`: the result itself, if it is a single value that its annotation cannot restore, as without pydantic.
-- `keys`: the keys of each dict that has others than texts, by the dict's position in the JSON.
+- `values`: by path, each part that the annotation does not restore. It is empty for one that is as its JSON.
+- `keys`: by path, the keys of each dict that has others than texts.
+
+A path has the positions that lead to a part of the JSON. Release 0.12.0 has stored no types.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from operator import setitem
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.aliases import output_names
-from recovery.model.encoding.annotations import Reader
-from recovery.model.encoding.comparison import changes, field_names, mapped_objects
+from recovery.model.encoding.aliases import attribute_names, output_names
+from recovery.model.encoding.annotations import UNKNOWN_ENCRYPTED, MismatchError, Reader
+from recovery.model.encoding.comparison import field_names, first_difference, mapped_objects
 from recovery.model.encoding.details import details_of, restored
-from recovery.model.encoding.members import SCALARS, children, descendants, json_objects
+from recovery.model.encoding.encrypted import is_encrypted
+from recovery.model.encoding.members import SCALARS, descendants, json_objects, with_members
+from recovery.model.encoding.ordered_sets import in_stored_order
 from recovery.model.encoding.stored_values import class_name, decoded_value, encoded_value, named_class
-from recovery.model.encoding.unknown_fields import restore_dropped_keys
-from recovery.model.encoding.values import UNUSABLE, as_json, is_plain_json, result_reader
+from recovery.model.encoding.unknown_fields import dropped_fields, restore_dropped_keys, restore_order
+from recovery.model.encoding.values import UNUSABLE, as_json, is_plain_json, reader_for, result_reader
 
 Types = dict[str, Any]
+Parts = dict[str, tuple[Any, Any]]
 CALL_RESULT: Final = "The function has run, but the result for its workflow"
 ONCE_RESULT: Final = "The result of once"
 UNMARKED_DAMAGE: Final = re.compile(
@@ -46,20 +52,22 @@ def types_of(result: Any, text: str, function: Callable[..., Any] | None, subjec
     if not reader.converts and is_plain_json(result):
         return {}
     plain = json.loads(text)
-    is_ambiguous = str in reader.classes and type(result) in reader.classes and type(result) not in SCALARS
-    if (reader is UNUSABLE or is_ambiguous) and (single := encoded_value(result)) is not None:
-        return {"value": single}
-    types: Types = {"keys": keys} if (keys := _keys_in(result, plain)) else {}
+    sent = parts_of(plain, result)
+    dicts = ((path, part) for path, (part, data) in sent.items() if isinstance(part, Mapping) and type(data) is dict)
+    keys = {path: [*map(encoded_value, part)] for path, part in dicts if not all(isinstance(key, str) for key in part)}
+    types: Types = {"keys": keys} if keys else {}
     problems = list(_lost_parts(result, plain, text))
+    arrived = plain
     if reader.converts and not problems and not mapped_objects(result):
-        kind = type(result)
-        with suppress(LookupError):
-            if field_names(result) and _is_subclass(kind, reader) and named_class(*class_name(kind)) is kind:
-                types["class"] = class_name(kind)
-        with suppress(Exception):  # A wrong annotation is ignored. Validators may raise anything.
+        with suppress(Exception):  # The annotation may be wrong. Validators may raise anything.
             typed = types | {"details": details_of(result, plain) | {"typed": False}}
-            problems += _changed_parts(result, typed_result(text, typed, function))
+            arrived = typed_result(text, typed, function)
             types = typed
+    if reader.converts or reader is UNUSABLE or not _fits(reader, plain):
+        types["values"] = dict(_unrestored(sent, parts_of(plain, arrived)))
+        if "details" in types:
+            arrived = typed_result(text, types, function) if types["values"] else arrived
+            problems += _lost_fields(result, sent, parts_of(plain, arrived))
     if "details" not in types and any(None in each for each in keys.values()):
         problems.append("the type of a dict's keys. Annotate what the function returns, or use str keys.")
     if problems:
@@ -68,51 +76,151 @@ def types_of(result: Any, text: str, function: Callable[..., Any] | None, subjec
 
 
 def typed_result(text: str, types: Types, function: Callable[..., Any] | None) -> Any:
-    """Read a stored result. Raises an exception if it has fitted its annotation, but no longer does."""
+    """Read a stored result. Raises an exception if it no longer fits its annotation, or if its class is unclear."""
     plain = json.loads(text)
     reader = result_reader(function)
-    if function is not None and "value" in types:
-        return decoded_value(types["value"])
     if not (reader.converts or types):
         return plain
     value = json.loads(text)
     if reader.converts and "details" in types:
-        with suppress(LookupError):
-            if "class" in types and _is_subclass(kind := named_class(*types["class"]), reader):
-                reader = Reader(kind)
         value = reader.read(value)
-    elif reader.converts:  # An earlier release has stored it, or it does not fit.
+    elif reader.converts and not types:  # An earlier release has stored it.
         with suppress(Exception):
-            if not mapped_objects(typed := reader.read(value)):
-                value = typed
+            value = value if mapped_objects(typed := reader.read(value)) else typed
     restore_dropped_keys(plain, value)
-    positions = _positions(plain) if "keys" in types else {}
-    for _, data, owner in list(json_objects(plain, value)) if positions else ():
-        keys = types["keys"].get(positions[id(data)])
-        if keys and isinstance(owner, dict) and list(owner) == list(data):  # Otherwise the annotation has read them.
-            owner.update(zip(map(decoded_value, keys), [owner.pop(key) for key in data], strict=True))
-    return restored(value, plain, types.get("details", {}), reader, "a result")[0] if reader.converts else value
+    restore_order(plain, value)
+    if not types and _is_unclear(plain, value, reader):
+        raise LookupError
+    values = {} if function is None else types.get("values", {})
+
+    def mended(path: str, data: Any, part: Any) -> Any:
+        if path in values:
+            return _decoded(values[path], data)
+        keys = types.get("keys", {}).get(path)
+        if keys and isinstance(part, dict) and list(part) == list(data):  # Otherwise the annotation has read them.
+            part.update(zip(map(decoded_value, keys), [part.pop(key) for key in data], strict=True))
+        return part
+
+    value = _mapped(plain, value, mended)
+    value = restored(value, plain, types.get("details", {}), reader, "a result")[0]
+    return _mapped(plain, value, lambda _, data, part: in_stored_order(part, data) if _is_set(part) else part)
+
+
+def _decoded(encoded: list[Any], data: Any) -> Any:
+    match encoded:
+        case ["model", module, name, details]:
+            if not output_names(kind := named_class(module, name)):
+                raise LookupError(name)
+            reader = reader_for(kind)
+            return restored(reader.read(data), data, details, reader, "a result")[0]
+    return decoded_value(encoded) if encoded else data
+
+
+def parts_of(plain: Any, value: Any) -> Parts:
+    """Return each part of a value that is in its JSON data `plain`, with that part's JSON, by path."""
+    parts = {}
+
+    def record(path: str, data: Any, part: Any) -> Any:
+        if not is_encrypted(data):
+            parts[path] = part, data
+        return part
+
+    _mapped(plain, value, record)
+    return parts
+
+
+def _mapped(plain: Any, value: Any, change: Callable[[str, Any, Any], Any], path: str = "") -> Any:
+    """Replace each part of a value with what `change` returns for its path, its JSON and itself, innermost first."""
+    if type(plain) not in SCALARS and not is_encrypted(plain):
+        items = list(plain.values()) if type(plain) is dict else plain
+        places: Iterable[tuple[Any, Any]] = ()
+        if getattr(type(value), "__pydantic_root_model__", False):
+            vars(value)["root"] = _mapped(plain, value.root, change, f"{path}/")
+        elif type(plain) is dict and field_names(value):
+            names = (str(attribute_names(type(value)).get(key, key)) for key in plain)
+            places = [(name, getattr(value, name, None)) for name in names]
+        elif isinstance(value, Mapping) and len(value) == len(plain):
+            places = [(key, value[key]) for key in (plain if value.keys() == set(plain) else value)]
+        elif isinstance(value, list | tuple | deque | set | frozenset) and len(value) == len(plain):
+            members = sorted(value, key=repr) if _is_set(value) else value
+            mapped = [
+                _mapped(*pair, change, f"{path}/{at}") for at, pair in enumerate(zip(items, members, strict=True))
+            ]
+            value = value if _is_set(value) else with_members(value, mapped)
+        for at, (key, member) in enumerate(places):
+            if (new := _mapped(items[at], member, change, f"{path}/{at}")) is not member:
+                (setitem if isinstance(value, Mapping) else object.__setattr__)(value, key, new)
+    return change(path, plain, value)
+
+
+def _is_set(value: object) -> bool:
+    return isinstance(value, set | frozenset)
+
+
+def _fits(reader: Reader, plain: Any) -> bool:
+    try:
+        reader.read(plain)
+    except MismatchError as mismatch:
+        return mismatch.rule == UNKNOWN_ENCRYPTED
+    return True
+
+
+def _unrestored(sent: Parts, got: Parts) -> Iterator[tuple[str, list[Any]]]:
+    """Yield the parts that have arrived changed. What a serializer has written in another form may hide something."""
+    for path, (part, data) in sent.items():
+        arrived = got.get(path, (part,))[0]
+        if type(part) in (*SCALARS, list, dict):
+            # A validator may run a second time, and a field with `init=False` is not read.
+            is_other = type(part) is type(arrived) and (
+                part != arrived if type(part) in SCALARS else part and not arrived
+            )
+            if is_other and is_plain_json(part) and part == data:
+                yield path, []
+        elif field_names(part) and type(part) is not type(arrived) and not mapped_objects(part):
+            encoded = ["model", *class_name(type(part)), details_of(part, data) | {"typed": False}]
+            with suppress(Exception):  # Its class may be local, or reject its own values.
+                yield from [] if first_difference(part, _decoded(encoded, data)) else [(path, encoded)]
+        elif (single := encoded_value(part)) and (type(part) is not type(arrived) or first_difference(part, arrived)):
+            written = as_json(part, "result")
+            if data in (written, str(written).replace("+00:00", "Z")):  # pydantic writes UTC as Z.
+                yield path, single
+
+
+def _lost_fields(result: Any, sent: Parts, got: Parts) -> Iterator[str]:
+    """Describe the models that would arrive as another class, or without a field that their JSON leaves out."""
+    for path, (part, data) in sent.items():
+        arrived = got.get(path, (None,))[0]
+        if not (field_names(part) and field_names(arrived)):
+            continue
+        kind = type(part).__name__
+        keys = output_names(type(part))
+        lacking = [name for name in field_names(part) or () if type(data) is dict and keys.get(name, name) not in data]
+        if type(part) is not type(arrived):
+            yield f"the class of the {kind} at {_place(part, result)}. Define it at the top level of a module."
+        for name in lacking if not getattr(type(part), "__pydantic_root_model__", False) else ():
+            if first_difference(getattr(part, name, None), getattr(arrived, name, None)):
+                yield f"the excluded field {_place(part, result)}.{name}. Reset it, or remove the return annotation."
+
+
+def _place(part: object, result: object) -> str:
+    return "result" + next((path for path, each in descendants(result) if each is part), "")
+
+
+def _is_unclear(plain: Any, value: Any, reader: Reader) -> bool:
+    """Return whether a result without types may have had another class, or other fields, than it has now."""
+    for _, data, owner in json_objects(plain, value):
+        excluded = (field.exclude for field in getattr(type(owner), "model_fields", {}).values())
+        rivals = (kind for kind in reader.union_classes if kind is not type(owner) and field_names(owner))
+        if any(excluded) or any(
+            {*output_names(kind).values()} == {*data} and _fits(reader_for(kind), data) for kind in rivals
+        ):
+            return True
+    return any(dropped_fields(plain, value))
 
 
 def has_keys(types: str | None) -> bool:
     """Return whether stored types have keys. Release 0.12.0 has refused such results, and would read texts."""
     return "keys" in json.loads(types or "{}")
-
-
-def _is_subclass(kind: type, reader: Reader) -> bool:
-    return any(base in kind.__mro__[1:] for base in reader.classes) and kind not in reader.classes
-
-
-def _positions(plain: Any) -> dict[int, str]:
-    """Number the objects in JSON data, by their ids."""
-    return {id(part): str(at) for at, part in enumerate(part for _, part in descendants(plain) if type(part) is dict)}
-
-
-def _keys_in(result: Any, plain: Any) -> dict[str, list[Any]]:
-    dicts = ((data, owner) for _, data, owner in json_objects(plain, result) if isinstance(owner, Mapping))
-    keyed = [(data, owner) for data, owner in dicts if not all(isinstance(key, str) for key in owner)]
-    positions = _positions(plain) if keyed else {}
-    return {positions[id(data)]: list(map(encoded_value, owner)) for data, owner in keyed if len(data) == len(owner)}
 
 
 def _lost_parts(result: Any, plain: Any, text: str) -> Iterator[str]:
@@ -126,16 +234,6 @@ def _lost_parts(result: Any, plain: Any, text: str) -> Iterator[str]:
         if not isinstance(owner, Mapping) and _lacks_own_fields(data, owner):
             kind = type(owner).__name__
             yield f"fields of the {kind} at result{path}. Annotate that field as {kind}, or use the base class."
-
-
-def _changed_parts(result: Any, arrived: Any) -> Iterator[str]:
-    """Describe what would arrive as a base class, or with another value, as through a validator or `exclude=True`."""
-    for path, sent, got, loss in changes(result, arrived):
-        kind = type(sent).__name__
-        if type(sent) is not type(got) and field_names(sent) and field_names(got):
-            yield f"the class of the {kind} at result{path}. Name {kind} in the function's return annotation."
-        elif loss is None and (got is None or (type(sent) is type(got) and not children(sent))):
-            yield f"the value of the {kind} at result{path}. Let it survive its JSON, or remove the return annotation."
 
 
 def _lacks_own_fields(data: dict[str, Any], owner: Any) -> bool:

@@ -92,23 +92,26 @@ class Snapshot:
 
     def __init__(self, inputs: Mapping[str, Input], new_objects: Callable[[], DataObjects]) -> None:
         self._names = {key: each.name for key, each in inputs.items()}
-        self._inputs = {key: _Parts(each.value, {}, set()) for key, each in inputs.items()}
+        objects = new_objects()
+        own = {key: each.value for key, each in inputs.items() if objects.global_name(each.value) is None}
+        self._inputs = {key: _Parts(value, {}, set()) for key, value in own.items()}
         self._new_objects = new_objects
         self._objects: dict[int, tuple[object, dict[str, Any], _Parts]] = {}
-        self._watch_data_objects()
+        self._watch_data_objects(objects)
         self._positions: dict[str, dict[int, int]] = {}
         self._used: set[str] = set()
         self._new_texts: list[str] = []
         self.has_new_forms = False
         """Whether the result of `changes` has anything that release 0.12.0 cannot restore."""
 
-    def _watch_data_objects(self) -> None:
-        objects = self._new_objects()
+    def _watch_data_objects(self, objects: DataObjects) -> None:
         seen: set[int] = set()  # Many objects may refer to one list.
         parts = [part for each in self._inputs.values() for part in each.parts]
         for part in parts:  # The list grows during the loop.
-            if type(part) not in SINGLE_TYPES and id(part) not in self._objects and part in objects:
-                inner = _Parts(attributes := attributes_of(part), {}, seen)
+            if type(part) in SINGLE_TYPES or id(part) in self._objects:
+                continue
+            if (_has_fields(part) and not objects.is_of_library(part)) or part in objects:
+                inner = _Parts(attributes := _undeclared(part), {}, seen)
                 self._objects[id(part)] = part, attributes, inner
                 parts += inner.parts
 
@@ -119,8 +122,8 @@ class Snapshot:
     def _has_changed_object(self) -> bool:
         objects = self._new_objects()  # An object that the step has given a connection is a client after all.
         for value, before, inner in self._objects.values():
-            is_same = _are_same(_flattened(before.items()), _flattened(attributes_of(value).items()))
-            if (not is_same or inner.changed_positions()) and value in objects:
+            is_same = _are_same(_flattened(before.items()), _flattened((now := _undeclared(value)).items()))
+            if (not is_same or inner.changed_positions()) and objects.holds_only_data(now):
                 return True
         return False
 
@@ -248,6 +251,14 @@ def _built(kind: Any, attributes: dict[str, Any], fields_set: list[str]) -> obje
     value = object.__new__(kind)  # type: ignore[arg-type]
     _fill(value, _flattened(item for item in (defaults | attributes).items() if item[1] is not MISSING))
     return value
+
+
+def _undeclared(value: object) -> dict[str, Any]:
+    """Return what an object holds outside its fields, such as a model's private attributes."""
+    attributes = attributes_of(value)
+    if hasattr(type(value), "__pydantic_private__"):
+        attributes |= (value.__pydantic_private__ or {}) | (value.__pydantic_extra__ or {})  # type: ignore[attr-defined]
+    return {name: each for name, each in attributes.items() if name not in (field_names(value) or ())}
 
 
 def _has_fields(part: object) -> bool:

@@ -4,6 +4,7 @@
 - `types`: what the JSON of its result lacks (`step_results.py`).
 - `raised`: the error that its function has raised instead of returning (`raised_errors.py`).
 - `replaces`: the number of the kept step whose error it replaces, because a retry has run its function again.
+- `guards`: the number of an earlier step that gets the guard when this one is stored.
 - `digests`, `containers`, `names`, `fields`: what it has changed in its inputs (`input_changes.py`).
 
 Release 0.12.0 reads and copies the same object, but knows only `digests` and `containers`.
@@ -16,6 +17,7 @@ from typing import Any, Final
 
 Facts = dict[str, Any]
 RAISED: Final = "raised"
+GUARDS: Final = "guards"
 REPLACES: Final = "replaces"
 GUARD: Final = ["", 0, [["This step needs a newer release of recovery.", ""]]]
 """As the first of `containers`, this fails the attempt of a worker of 0.12.0 before its handler gets the result."""

@@ -46,7 +46,7 @@ class DataObjects:
         self._holding_data: dict[int, object] = {}
 
     def __contains__(self, value: object) -> bool:
-        return self.is_own(value) and self._holds_only_data(value)
+        return self.is_own(value) and self.holds_only_data(value)
 
     def is_own(self, value: object) -> bool:
         """Return whether a value is of an ordinary class of the application, and does not outlive the run."""
@@ -58,13 +58,18 @@ class DataObjects:
             return False
         return kind is SimpleNamespace or not self.is_of_library(value)
 
+    def global_name(self, value: object) -> str | None:
+        """Return the name of the application's global that holds a dataclass or a model, if there is one."""
+        return self._global_names.get(id(value)) if field_names(value) else None
+
     def is_of_library(self, value: object) -> bool:
         """Return whether a value's class belongs to an installed package, or to Python."""
         module = type(value).__module__
         is_built = module == "types" and bool(field_names(value))  # Before Python 3.12, by `make_dataclass`.
         return not is_built and _is_library(module, self._package)
 
-    def _holds_only_data(self, value: object) -> bool:
+    def holds_only_data(self, value: object) -> bool:
+        """Return whether a value has no client in it, at any depth."""
         parts = [value]
         seen = {}
         for part in parts:  # The list grows during the loop.
@@ -83,11 +88,15 @@ class DataObjects:
         return True
 
     @cached_property
+    def _global_names(self) -> dict[int, str]:
+        modules = [module for name, module in sys.modules.copy().items() if not _is_library(name, self._package)]
+        items = (item for module in modules for item in list(getattr(module, "__dict__", {}).items()))
+        return {id(value): name for name, value in sorted(items, key=lambda item: str(item[0]))}
+
+    @cached_property
     def _shared_ids(self) -> set[int]:
         """The ids of the application's globals, and of what the handler itself has captured or is a method of."""
-        modules = [module for name, module in sys.modules.copy().items() if not _is_library(name, self._package)]
-        shared = (value for module in modules for value in list(getattr(module, "__dict__", {}).values()))
-        return {*map(id, shared), *map(id, implicit_inputs(self._handler))}
+        return {*self._global_names, *map(id, implicit_inputs(self._handler))}
 
 
 @lru_cache(maxsize=16_384)
@@ -117,7 +126,7 @@ def uncompared_fields(value: object) -> set[str]:
 
 
 class ComparedInputs:
-    """The inputs of a step, by name. `are_deps` leaves out datetimes, private fields and secrets, as for an agent."""
+    """The inputs of a step, by name. Secrets, private fields and datetimes are left out of `deps` and of objects."""
 
     def __init__(self, values: Mapping[str, object], objects: DataObjects, *, are_deps: bool = False) -> None:
         self._values = values
@@ -147,10 +156,14 @@ class ComparedInputs:
         found: defaultdict[str, list[object]] = defaultdict(list)
         parts = [("", value)]
         seen = set()
+        # In an input that is JSON as a whole, a token or a time may be all that says what the step is for.
+        is_lenient = self._are_deps or (type(value) not in SCALARS and compared_json(value) is None)
         for path, part in parts:  # The list grows during the loop.
             if type(part) in SCALARS:
                 found[path].append(part)
-            elif (members := self._members(part)) is None:
+            elif not self._are_deps and (name := self._objects.global_name(part)) is not None:
+                found[path] += [] if compared_json(part) is None else [name]  # One constant differs from another.
+            elif (members := self._members(part, is_lenient=is_lenient)) is None:
                 text = task_function_name(part) or compared_json(part)
                 if text is not None and not (self._are_deps and isinstance(part, datetime)):
                     found[path].append(text)
@@ -160,14 +173,14 @@ class ComparedInputs:
                     seen.add(id(part))
                     is_deep = path.count(".") >= PATH_FIELDS_MAX
                     parts += ((path if is_deep else path + step, member) for step, member in members)
-        return {path: content_hash(ascii(each))[:8] for path, each in found.items()}
+        return {path: content_hash(ascii(each))[:8] for path, each in found.items() if each}
 
-    def _members(self, part: Any) -> list[tuple[str, object]] | None:
+    def _members(self, part: Any, *, is_lenient: bool) -> list[tuple[str, object]] | None:
         """List a part's members, each with its step in a path. Return None for a single value, a row or a client."""
         if type(part) is Claim or is_mapped(type(part)):
             return None
         if isinstance(part, dict):
-            items = [item for item in part.items() if not (self._are_deps and is_secret(*item))]
+            items = [item for item in part.items() if not (is_lenient and is_secret(*item))]
             items.sort(key=lambda item: str(item[0] if type(item[0]) in SCALARS else compared_json(item[0])))
             return [("[]", member) for item in items for member in item]
         if isinstance(part, list | tuple | deque):
@@ -175,13 +188,17 @@ class ComparedInputs:
         if (names := field_names(part)) is None and part not in self._objects:
             return None
         fields = attributes_of(part) if names is None else {name: _field(part, name) for name in names}
-        if self._are_deps:
-            fields = {name: each for name, each in fields.items() if not (name[0] == "_" or is_secret(name, each))}
-        elif names and self._objects.is_of_library(part) and compared_json(part) is None:
-            return None  # A library's client may be a dataclass, as an agent is.
-        elif hasattr(type(part), "model_fields") and (text := compared_json(part)) is not None:
-            fields = _serialized_fields(part, json.loads(text))
         ignored = uncompared_fields(part)
+        if is_lenient:
+            ignored |= {name for name, each in fields.items() if is_secret(name, each)}
+            incidental = {name for name, each in fields.items() if name[0] == "_" or isinstance(each, datetime)}
+            ignored |= incidental if self._are_deps or fields.keys() - ignored - incidental else set()
+        if names and not self._are_deps:
+            text = compared_json(part) if hasattr(type(part), "model_fields") else None
+            if text is not None:
+                fields = _serialized_fields(part, json.loads(text))
+            elif self._objects.is_of_library(part) and compared_json(part) is None:
+                return None  # A library's client may be a dataclass, as an agent is.
         return [(f".{name}", fields[name]) for name in sorted(fields) if name not in ignored]
 
 

@@ -97,6 +97,7 @@ class _DryReplay(Replay):
     def look_up(self, step: Step) -> Waits:
         items = self._reach(step)
         if not items:
+            self._source_of_name(step.wanted)
             step.wanted.build(self._attempt.claim.task_id, self.stored.next_number)
             self.unchecked = len(self.stored.ahead())
         if not items or not FIRST_STEP <= items[0].step < self._last or _is_open(items):

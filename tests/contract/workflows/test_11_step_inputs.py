@@ -3,6 +3,7 @@
 import base64
 import threading
 from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime
 from decimal import Decimal
 from functools import cached_property
 from itertools import count
@@ -53,6 +54,7 @@ class Page(BaseModel):
     inner: "Page | None" = None
     title: str = ""
     cents: Decimal = Decimal()
+    _note: str = ""
 
 
 class Account(BaseModel):
@@ -60,6 +62,8 @@ class Account(BaseModel):
 
 
 shared = Plain()
+services = Job()
+BASIC, PRO = Job(1), Job(2)
 
 
 def ending(queue, make, step=lambda value: None):
@@ -85,8 +89,22 @@ def ending(queue, make, step=lambda value: None):
         (lambda run: Page(inner=Page(links=[f"https://example.com/{run}"])), "value.inner.links"),
         (lambda run: Account(pin=str(run)), "value.pin"),
         (lambda run: {run: "a"}, "value"),
+        (lambda run: Plain(_number=run), "value._number"),
+        (lambda run: {"device_token": str(run)}, "value"),
+        (lambda run: [BASIC, PRO][run], "value"),
     ],
-    ids=["ordinary class", "beside a client", "None", "class", "library's value", "encrypted", "key"],
+    ids=[
+        "ordinary class",
+        "beside a client",
+        "None",
+        "class",
+        "library's value",
+        "encrypted",
+        "key",
+        "only private",
+        "token in JSON",
+        "constant",
+    ],
 )
 def test_11_25_the_error_names_the_input_that_differs(queue, make, name):
     reason = ending(queue, make).reason
@@ -103,8 +121,21 @@ def test_11_25_the_error_names_the_input_that_differs(queue, make, name):
         lambda run: vars(shared).update(calls=run) or shared,
         lambda run: Page() if run else Page().model_dump(),
         lambda run: Account(pin="1"),
+        lambda run: Plain(api_key=f"key {run}"),
+        lambda run: Plain(number=1, _cache=run, now=datetime(2030, 1, 1 + run)),
+        lambda run: setattr(services, "subject", run) or services,
     ],
-    ids=["compare=False", "secret", "client", "global", "model for its dict", "encrypted"],
+    ids=[
+        "compare=False",
+        "secret",
+        "client",
+        "global",
+        "model for its dict",
+        "encrypted",
+        "key",
+        "incidental",
+        "global dataclass",
+    ],
 )
 def test_11_25_what_may_differ_in_a_replay(queue, make):
     assert (ending(queue, make).state, queue.overview().attention) == ("done", ())
@@ -187,8 +218,10 @@ def test_11_37_a_replay_restores_changes_to_dataclasses_and_models(queue):
         (make_dataclass("Api", [("token", str, "")]), lambda api: setattr(api, "token", "marked-value")),
         (lambda: Account(pin="1"), lambda account: setattr(account, "pin", "marked-value")),
         (list, lambda accounts: accounts.append(Account(pin="marked-value"))),
+        (Page, lambda page: setattr(page, "_note", "marked-value")),
+        (Job, lambda job: setattr(job, "no_field", "marked-value")),
     ],
-    ids=["login", "inner list", "masked field", "encrypted field", "encrypted model"],
+    ids=["login", "inner list", "masked field", "encrypted field", "encrypted model", "private", "no field"],
 )
 def test_11_37_a_change_that_may_be_a_secret_is_never_stored(queue, engine, make, step):
     assert "would lose the changes" in ending(queue, lambda _: make(), step).reason

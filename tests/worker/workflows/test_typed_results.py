@@ -1,19 +1,20 @@
 """A step's result arrives as its function declares it, in each run (clause 11.6)."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
+from itertools import count
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, Field, create_model, field_validator
+from pydantic import BaseModel, Field, create_model, field_serializer, field_validator
 from sqlalchemy.orm import sessionmaker
 from typing_extensions import TypedDict
 
-from recovery import App, Permanent
+from recovery import App, InvalidEnvelope, Permanent
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -46,6 +47,33 @@ class Doubled(BaseModel):
     @classmethod
     def double(cls, cents):
         return 2 * cents
+
+
+class Receipt(BaseModel):
+    at: datetime
+
+    @field_serializer("at")
+    def write(self, at):
+        return at.isoformat(timespec="seconds")
+
+
+class Tagged(BaseModel):
+    tags: frozenset[str]
+
+
+@dataclass
+class Report:
+    errors: list = field(default_factory=list, init=False)
+
+
+def counted():
+    report = Report()
+    report.errors.append("row 7")
+    return report
+
+
+def local_admin():
+    return create_model("Local", __base__=User)()
 
 
 @dataclass
@@ -107,12 +135,20 @@ def test_11_6_a_result_has_its_annotated_type(queue, way):
         (User | None, Admin(), Admin()),
         ("OnlyForTypeCheckers", Decimal("9.99"), Decimal("9.99")),
         (Status | str, Status.PAID, Status.PAID),
+        (list[User], [Admin()], [Admin()]),
+        (Doubled, Doubled(cents=1), Doubled(cents=1)),
+        (Report, counted(), counted()),
+        (Receipt, Receipt(at=datetime(2030, 1, 2, microsecond=7)), Receipt(at=datetime(2030, 1, 2))),
+        ("list[OnlyForTypeCheckers]", [Decimal(1), Line(Decimal(2), MORNING)], [Decimal(1), Line(Decimal(2), MORNING)]),
+        (float, Decimal("9.99"), Decimal("9.99")),
+        (dict[str, Decimal], {"a": Decimal(1), "b": None}, {"a": Decimal(1), "b": None}),
+        (list[User], [{"name": "Bob"}], [User(name="Bob")]),
         (User, ["no", "user"], ["no", "user"]),
         (NONE, [Status.PAID, Decimal("9.99")], ["paid", "9.99"]),
         (NONE, [{7: {UUID(int=1): date.max, "a": 1}}], [{7: {UUID(int=1): "9999-12-31", "a": 1}}]),
         (dict, {Status.PAID: 1, 1.5: 2, date.max: 3}, {Status.PAID: 1, 1.5: 2, date.max: 3}),
     ],
-    ids=["subclass", "unknown", "or text", "wrong", "unannotated", "keys", "other keys"],
+    ids=count(),
 )
 def test_11_6_results_without_an_exact_annotation(queue, way, kind, value, expected):
     assert list(map(repr, run(queue, way, returning(kind, value))[1])) == [repr(expected)] * 3
@@ -122,14 +158,46 @@ def test_11_6_results_without_an_exact_annotation(queue, way, kind, value, expec
 @pytest.mark.parametrize(
     ("kind", "value", "text"),
     [
-        (list[User], [Admin()], "the class of the Admin at result[0]"),
-        (Hidden, Hidden(note="c4n4ry"), "the value of the str at result.note"),
-        (Doubled, Doubled(cents=1), "the value of the int at result.cents"),
+        (list[User], [local_admin()], "the class of the Local at result[0]"),
+        (Hidden, Hidden(note="c4n4ry"), "the excluded field result.note"),
     ],
 )
 def test_11_6_a_result_that_its_annotation_would_change_is_refused(queue, way, kind, value, text):
     task, got = run(queue, way, returning(kind, value))
     assert (task.state, got, text in task.reason, "c4n4ry" in task.reason) == ("failed", [], True, False)
+
+
+def test_11_6_a_set_iterates_in_its_stored_order(queue):
+    names = [f"name {letter}" for letter in "abcdefghijkl"]
+    value = {"plain": set(names)}, Tagged(tags=names)
+    for sets, tagged in run(queue, "once", returning(tuple[dict[str, set[str]], Tagged], value))[1]:
+        assert (sets, tagged) == value
+        assert [*sets["plain"]] == list(tagged.tags) == list(set(names) & sets["plain"]) == names
+        assert list(sets["plain"] - {names[0]} | {"z", "y"}) == [*names[1:], "y", "z"]
+
+
+def test_11_6_a_typed_result_can_be_passed_on_as_its_json(queue):
+    app, got = App(), []
+    value = (Decimal("9.99"), Status.PAID, {UUID(int=1)}, Line(Decimal(1), MORNING))
+    load = returning(tuple[Decimal, Status, set[UUID], Line], value)
+    app.handler("ship")(lambda payload: got.append(payload["order"]))
+    bill = app.task(lambda order: got.append(order), name="bill")
+
+    @app.task(steps=True, claim=True)
+    def flow(claim, task):
+        order = task.once(load)
+        queue.checkpoint(claim, order)
+        queue.send("ship", {"order": order})
+        task.call("ship", {"order": order})
+        task.call(bill.message(order))
+        return task.ask("boss", "Paid?", [order[1]])
+
+    task = run_request(queue, app, queue.send(flow.message()).task_id, answers={"boss": "paid"})
+    run_claimable(queue, app)
+    plain = ["9.99", "paid", [str(UUID(int=1))], {"price": "1", "at": MORNING.isoformat()}]
+    assert (task.result, got) == ("paid", [plain] * 3)
+    with pytest.raises(InvalidEnvelope):
+        bill.message(value)
 
 
 def test_11_6_a_function_with_a_session_returns_keys_too(queue, engine):
