@@ -13,6 +13,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.options import EXPIRES_IN
 from recovery.repositories.sql.common import Sql, first_by
 from recovery.repositories.sql.rows import LeaseRow, NumberedRow, StoredTaskRow, TaskRow
 from recovery.storage.backends.sql import is_same
@@ -42,6 +43,9 @@ OUTCOME_UNKNOWN: Final = "outcome_unknown"
 """The subject of an entry that marks a call whose failed attempt may have taken effect (clause 11.36)."""
 DEADLINE: Final = "deadline"
 """The subject of an entry whose `reason` says whether a task's deadline is the default, or was named (clause 11.38)."""
+DEFAULT_DEADLINE: Final = "default"
+NAMED_DEADLINE: Final = "named"
+ROUNDING_SECONDS: Final = 0.001
 BUDGET: Final = "budget"
 """The subject of an entry on a root task that resets the chain's task count.
 
@@ -188,6 +192,15 @@ class JournalEntrySql(Sql):
             for row, reason, kind in ended
         ]
         self.insert(self.tables.journal, attempts)
+        late = (row.number for row, _, _ in ended if isinstance(row, TaskRow) and _began_in_last_week(row))
+        self.add_deadline_kinds(dict.fromkeys(late, NAMED_DEADLINE))
+
+    def add_deadline_kinds(self, kinds: Mapping[int, str]) -> None:
+        """Record whether each of these tasks has a default or a named deadline, unless that is recorded already."""
+        entry = {"subject": DEADLINE, "fence": 0, "attempt": 0, "owner": "", "claimed_at": 0.0, "ended_at": 0.0}
+        if entries := [entry | {"number": number, "reason": kind} for number, kind in kinds.items()]:
+            insert = self.backend.insert_new(self.tables.journal, "number", "subject", "fence")
+            self.backend.insert(self.connection, insert, entries)
 
     def add_action(self, subject: str, row: LeaseRow, by: str | None, why: str | None) -> None:
         """Record in the journal who acted on a locked task or reply (for example, who cancelled it), and why."""
@@ -258,6 +271,14 @@ class JournalEntrySql(Sql):
         order = (journal.c.claimed_at, journal.c.fence, journal.c.subject)
         attempts = sa.select(journal).where(journal.c.number == number).order_by(*order)
         return self.fetch(TimedEntryRow, attempts)
+
+
+def _began_in_last_week(row: TaskRow) -> bool:
+    """Return whether a task with more than the default time was claimed as late as a delayed one with the default."""
+    due_at = row.deadline - EXPIRES_IN
+    return (
+        row.caller is None and row.available_at + ROUNDING_SECONDS < due_at <= (row.claimed_at or 0) + ROUNDING_SECONDS
+    )
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:

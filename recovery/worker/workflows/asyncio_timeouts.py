@@ -10,7 +10,7 @@ from typing import Any, Final
 
 INSIDE_TIMEOUT: Final = (
     "A step that waits cannot be inside asyncio.timeout or wait_for, which would never fire. Pass expires_in to the "
-    "step instead, and catch CallFailed. To limit each run of the handler, use its timeout option."
+    "step instead, and catch CallFailed. To limit each run of the handler, use timeout_seconds."
 )
 
 

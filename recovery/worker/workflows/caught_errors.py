@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final
 
 from recovery import handlers
 from recovery.errors import chain_of, failed_steps
-from recovery.model.workflows.raised_errors import rebuilt_error
+from recovery.model.secrets import Secrets
+from recovery.model.workflows.step_facts import Facts
+from recovery.worker.workflows.raised_errors import rebuilt_error, stored_error
 
 ASKS_FOR_ANOTHER_RUN: Final = (handlers.Retry, handlers.Later, handlers.Postponed)
 
@@ -18,34 +21,40 @@ class CaughtErrors:
         self._permanent: tuple[type[Exception], ...] = (handlers.Permanent, *permanent)
         self._steps: dict[int, tuple[Exception, int]] = {}
         """Each error with its step's number, by the error's id."""
+        self._originals: dict[int, Exception] = {}
 
     def __contains__(self, error: object) -> bool:
         return id(error) in self._steps
 
-    def admit(self, error: Exception, number: int) -> bool:
-        """Record the error of a step's function if the handler may catch it, and return whether it may."""
+    def first_raised(self, error: Exception, number: int, secrets: Secrets) -> tuple[Exception, Facts | None] | None:
+        """Return what the handler gets for the error of a step's function, and its stored form if it can have one.
+
+        That is the error of a replay, so that code which a replay would break fails in its first run. Return None if
+        the handler may not catch the error.
+        """
         if not self._is_permanent(error):
-            return False
+            return None
         try:
             error.__traceback__ = error.__traceback__
         except AttributeError:  # A frozen exception cannot pass through a context manager.
-            return False
+            return None
         self._steps[id(error)] = error, number
-        return True
+        with suppress(Exception):  # Its class may be written in any way.
+            stored = stored_error(error, secrets)
+            if isinstance(rebuilt := self.replayed(stored, number), type(error)):
+                self._originals[id(rebuilt)] = error
+                return rebuilt.with_traceback(error.__traceback__), stored
+        return error, None
 
-    def replayed(self, stored: dict[str, Any], number: int) -> Exception:
+    def original(self, error: BaseException | None) -> BaseException | None:
+        """Return the function's own exception if this one stands for it, and otherwise this one."""
+        return self._originals.get(id(error), error)
+
+    def replayed(self, stored: Facts, number: int) -> Exception:
         """Rebuild and record a step's stored error. This can raise anything."""
         error = rebuilt_error(stored, self._permanent)
         self._steps[id(error)] = error, number
         return error
-
-    def can_replay(self, stored: dict[str, Any], number: int) -> bool:
-        """Return whether a replay could rebuild a step's error, with the same class."""
-        try:
-            kind = type(rebuilt_error(stored, self._permanent))
-        except Exception:  # noqa: BLE001 - its class may be written in any way
-            return False
-        return any(type(error) is kind for error, step in self._steps.values() if step == number)
 
     def failed_steps(self, errors: list[BaseException]) -> list[int]:
         """Return the steps, of any kind, that have raised these errors."""
@@ -61,6 +70,7 @@ class CaughtErrors:
     def forget(self) -> None:
         """Drop the errors, because their tracebacks keep the handler's variables alive."""
         self._steps = {}
+        self._originals = {}
 
     def _is_permanent(self, error: BaseException | None) -> bool:
         return isinstance(error, self._permanent) and not isinstance(error, ASKS_FOR_ANOTHER_RUN)

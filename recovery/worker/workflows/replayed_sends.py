@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import json
+import threading
+from collections import Counter
+from collections.abc import Sequence
 from functools import cached_property
-from itertools import count
+from itertools import cycle, product
+from typing import Any
 
-from recovery.model.encoding.canonical import SEND_PREFIX, content_hash, origin_of
+from recovery.model.encoding.canonical import SEND_PREFIX, canonical_json, content_hash, origin_of
+from recovery.model.encoding.details import Details
 from recovery.model.inputs.new_messages import NewMessage, with_own_id
 from recovery.model.messages import FUNCTION_KEY, Claim
 from recovery.queue import Queue
@@ -18,24 +23,32 @@ class ReplayedSends:
     def __init__(self, queue: Queue, claim: Claim) -> None:
         self._queue = queue
         self._claim = claim
-        self._counts: dict[str, Iterator[int]] = {}
+        self._lock = threading.Lock()
+        self._counts: Counter[tuple[str, str, str]] = Counter()
 
-    def with_stable_id(self, message: NewMessage, step_before: str) -> NewMessage:
-        """Return a message with an id that makes it a duplicate if an earlier run has sent it after the same step."""
+    def with_stable_id(self, message: NewMessage, places: Sequence[str]) -> NewMessage:
+        """Return a message with an id that makes it a duplicate if an earlier run has sent it at one of these places.
+
+        Each earlier message stands for one send of this run. A new message belongs to the first place.
+        """
         # A task function can move to another queue while the request is open.
         queue = None if f'"{FUNCTION_KEY}":' in message.payload else message.queue
-        target = ascii([step_before, queue, message.key, message.tenant])
-        content = content_hash(message.canonical_payload())
-        number = next(self._counts.setdefault(f"{target} {content}", count()))
-
-        def with_id(payload_hash: str) -> NewMessage:
-            identity = content_hash(f"{self._origin} {target} {payload_hash} {number}")
-            return with_own_id(message, SEND_PREFIX + identity[:32])
-
+        target = ascii([queue, message.key, message.tenant])
+        content = content_hash(_identifying_payload(message))
         # An earlier run may have encrypted with another of the keys. A hash of the plain values would let anyone who
         # sees the id test guesses of them.
-        others = (with_id(other) for other in message.payload_hashes or () if other != content)
-        return next((other for other in others if self._queue.task(other.task_id)), None) or with_id(content)
+        choices = list(product(places, dict.fromkeys([content, *(message.payload_hashes or ())])))
+
+        def with_id(place: str, payload_hash: str) -> NewMessage:
+            identity = f"{self._origin} {place} {target} {payload_hash} {self._counts[place, target, content]}"
+            return with_own_id(message, SEND_PREFIX + content_hash(identity)[:32])
+
+        with self._lock:
+            stored = (each for each in choices if len(choices) > 1 and self._queue.task(with_id(*each).task_id))
+            place, payload_hash = next(stored, choices[0])
+            chosen = with_id(place, payload_hash)
+            self._counts[place, target, content] += 1
+        return chosen
 
     @cached_property
     def _origin(self) -> str:
@@ -43,3 +56,20 @@ class ReplayedSends:
         is_retry = claim.task_id != claim.idempotency_key
         origin = self._queue.runtime.origin_of_retry(claim.task_id) if is_retry else None
         return origin or origin_of(claim.task_id, claim.received_at)
+
+
+def _identifying_payload(message: NewMessage) -> str:
+    """Return a payload without the fields that its sender has not set, because a deploy may add such fields."""
+    if message.details is None or message.payload_hashes:
+        return message.canonical_payload()
+    return canonical_json(_without_unset(json.loads(message.payload), json.loads(message.details)))
+
+
+def _without_unset(plain: Any, details: Details) -> Any:
+    if type(plain) is list:
+        return list(map(_without_unset, plain, cycle(details.get("items") or [{}])))
+    if type(plain) is not dict:
+        return plain
+    members = details.get("fields", {})
+    unset = details.get("unset", ())
+    return {key: _without_unset(value, members.get(key, {})) for key, value in plain.items() if key not in unset}

@@ -49,6 +49,31 @@ def test_11_38_a_named_deadline_stays(queue, options):
     assert task.reason.startswith("Step 2 would sleep")
 
 
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_11_38_a_long_named_deadline_needs_no_entry_and_stays_even_if_it_is_claimed_late(
+    queue, clock, engine, has_failed
+):
+    task_id = queue.send("request", {}, expires_in=30 * DAY).task_id
+    with engine.connect() as connection:
+        assert not connection.exec_driver_sql("SELECT * FROM journal WHERE subject = 'deadline'").all()
+    clock.advance(25 * DAY)
+    if has_failed:
+        queue.fail(queue.claim("w", ["request"]), "down")
+    task = run_request(queue, app_of(request=sleeps), task_id)
+    assert (task.state, task.deadline) == ("failed", 1000 + 30 * DAY)
+
+
+def test_11_38_a_default_deadline_outlasts_the_sleep_of_its_keys_holder(queue, clock):
+    app = app_of(request=sleeps)
+    queue.send("request", {"days": [20]}, key="acme")
+    run_claimable(queue, app)
+    behind = [queue.send("request", {"days": []}, key="acme", expires_in=each).task_id for each in (None, WEEK)]
+    for _ in range(2):
+        clock.advance(10 * DAY)
+        run_claimable(queue, app)
+    assert [queue.task(task_id).state for task_id in behind] == ["done", "expired"]
+
+
 def test_11_38_a_request_that_runs_before_its_delay_has_the_default(queue):
     task_id = queue.send("request", {}, delay=DAY).task_id
     queue.run_now(task_id)

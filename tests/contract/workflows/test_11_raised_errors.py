@@ -4,6 +4,8 @@ import errno
 from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
+from pathlib import Path
+from types import SimpleNamespace
 
 import pydantic
 import pytest
@@ -224,6 +226,78 @@ def test_11_40_a_local_or_built_in_class_is_rebuilt_and_a_deploy_may_add_a_fallb
     assert run_request(queue, release(has_alert=True), task_id).result == errno.ENOENT
 
 
+@dataclass
+class Line:
+    cents: Decimal
+
+
+class HttpError(Exception):
+    def __init__(self):
+        self.response = SimpleNamespace(status_code=402, text="no funds")
+        self.lines, self.raw = [Line(Decimal(1))], b"raw"
+
+    def __str__(self):
+        return self.response.text
+
+
+def raises_http_error():
+    raise HttpError
+
+
+@pytest.mark.parametrize(
+    ("function", "read", "wanted"),
+    [
+        (raises_http_error, lambda error: (str(error), error.response.status_code), ("no funds", 402)),
+        (raises_http_error, lambda error: (error.lines, error.raw), ([Line(Decimal(1))], b"raw")),
+        (lambda: Path("missing.csv").read_text(), str, "[Errno 2] No such file or directory: 'missing.csv'"),
+        (lambda: pydantic.TypeAdapter(list[int]).validate_python(["x"]), lambda error: error.errors()[0]["loc"], (0,)),
+    ],
+)
+def test_11_40_the_first_run_and_each_replay_get_the_same_error(queue, function, read, wanted):
+    permanent, seen = (HttpError, OSError, pydantic.ValidationError), []
+
+    def handler(task):
+        try:
+            task.once(function)
+        except permanent as error:
+            seen.append((read(error), str(error)))
+        task.sleep(1)
+
+    assert run_to_end(queue, app_with(handler, permanent)).state == "done"
+    assert seen == [(wanted, seen[0][1])] * 2
+
+
+def test_11_40_what_no_replay_has_fails_the_first_run_but_a_hook_gets_the_original(queue):
+    def reads(task):
+        try:
+            task.once(raises_http_error)
+        except HttpError as error:
+            task.ask("boss", error.response.text)
+
+    task = run_to_end(queue, app_with(reads, HttpError))
+    assert (task.state, task.attempts, "Catch the error inside" in task.reason) == ("failed", 1, True)
+    app, texts = app_with(lambda task: task.once(raises_http_error), HttpError), []
+    app.on_failure(lambda error, _: texts.append(error.response.text))
+    run_to_end(queue, app)
+    assert texts == ["no funds"]
+
+
+def test_11_21_a_named_lambda_does_not_take_the_place_of_a_kept_cleanup(queue):
+    card = Card(DeclinedError(51))
+
+    def handler(task):
+        try:
+            task.once(card.charge)
+        except DeclinedError as error:
+            task.once(lambda: card.effects.append("release"))
+            raise RuntimeError from error
+        task.named("ship").once(lambda: card.effects.append("ship"))
+
+    task = run_to_end(queue, app := app_with(handler))
+    run_to_end(queue, app, task.task_id, despite_cleanup=True)
+    assert card.effects == ["release", "ship"]
+
+
 def test_11_40_no_secret_of_an_error_is_stored(queue, engine):
     error = DeclinedError("https://bank.example/pay?token=marked-link")
     error.api_key, error.headers, error.response = "marked-key", {"Authorization": "marked-header"}, object()
@@ -248,13 +322,24 @@ class FrozenError(ValueError):
     code: int
 
 
+class PickyError(ValueError):
+    def __new__(cls, *, code):
+        return super().__new__(cls, code)
+
+    def __init__(self, *, code): ...
+
+
+def needs_more():
+    raise PickyError(code=1)
+
+
 def freeze():
     raise FrozenError(1)
 
 
 @pytest.mark.parametrize(
     ("function", "words"),
-    [(lambda: pydantic.TypeAdapter(int).validate_python("x"), "Catch it inside"), (freeze, "FrozenError")],
+    [(needs_more, "Catch it inside"), (freeze, "FrozenError")],
 )
 def test_11_40_an_error_that_no_replay_could_raise_fails_the_request(queue, function, words):
     def handler(task):

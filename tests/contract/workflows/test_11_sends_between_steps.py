@@ -2,6 +2,7 @@
 
 import base64
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import make_dataclass
 from itertools import count
 from typing import Annotated
 
@@ -150,6 +151,61 @@ def test_11_39_a_shrinking_loop_of_named_steps_repeats_nothing(queue):
 
     run_to_end(queue, app_with(handler))
     assert mails(queue) == ["ann", "bob", "eve"]
+
+
+def test_11_39_a_send_after_a_skipped_loop_is_recognized(queue):
+    unpaid = ["ann", "bob"]
+
+    def handler(task, mail):
+        for person in unpaid.copy():
+            task.named(person).once(lambda: unpaid.pop(0))
+        mail.send("paid")
+        task.named("pause").sleep(1)
+        mail.send("paid")
+        task.sleep(1)
+
+    run_to_end(queue, app_with(handler))
+    assert mails(queue) == ["paid"] * 2
+
+
+def test_11_39_each_round_of_a_shrinking_loop_sends_its_equal_reminder(queue):
+    days = ["monday", "tuesday", "friday"]
+
+    def handler(task, mail):
+        for day in days.copy():
+            task.named(day).sleep(1)
+            mail.send("reminder")
+            days.remove(day)
+
+    run_to_end(queue, app_with(handler))
+    assert mails(queue) == ["reminder"] * 3
+
+
+def test_11_39_a_deploy_may_add_a_named_step_and_an_optional_field(queue):
+    def release(*, is_new):
+        letter = make_dataclass("Letter", [("text", str), *[("cc", str, "")] * is_new])
+
+        def handler(task, mail):
+            task.named("charge").once(int)
+            if is_new:
+                task.named("audit").once(float)
+            mail.send([letter("hello")])
+            task.named("pause").sleep(1)
+            task.sleep(1)
+
+        app = App(principal="firm")
+
+        def mail(text): ...
+
+        mail.__annotations__["text"] = list[letter]
+        function = app.task(mail, name="mail", queue="mail")
+        app.handler("request")(lambda _, task: handler(task, function))
+        return app
+
+    task_id = queue.send("request", {}).task_id
+    run_claimable(queue, release(is_new=False))
+    assert run_request(queue, release(is_new=True), task_id).state == "done"
+    assert len(mails(queue)) == 1
 
 
 def test_11_39_the_task_stays_while_the_request_is_open(queue, clock):

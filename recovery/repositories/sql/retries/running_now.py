@@ -14,6 +14,7 @@ from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.entries import RUN_NOW, JournalEntrySql
 from recovery.repositories.sql.locking import TaskLeases
 from recovery.repositories.sql.lookups import LookupSql
+from recovery.repositories.sql.workflows.default_deadlines import DeadlineSql
 from recovery.short_ids import short_id
 from recovery.storage import topics
 
@@ -36,6 +37,7 @@ class RunNowSql(Sql):
         if any(float(wake_at or 0) > row.now for wake_at in wake_times.all()):
             command = suggested("show", short_id(row.task_id))
             raise WrongState(f"The task is in a workflow's sleep, which cannot be shortened. See: {command}")
+        DeadlineSql(self.unit).pin(row)
         self.update(self.tables.tasks, [row], available_at=row.now)
         JournalEntrySql(self.unit).add_action(RUN_NOW, row, name, why and safe_text(why))
         self.unit.announce(topics.of_queue(row.queue))

@@ -1,7 +1,8 @@
 """Tell default deadlines from named ones, and move a default one when a workflow waits for long (clause 11.38).
 
 Most tasks need no journal entry for that, which keeps their sends short. Without one, a task has the default if its
-deadline is a week after it could have become claimable, and a call has it if it shares its caller's default deadline.
+deadline is a week after it became claimable, and a call has it if it shares its caller's default deadline. An attempt's
+end overwrites that time, so `JournalEntrySql.add_each` adds the entry if its claim could be taken for it.
 """
 
 from __future__ import annotations
@@ -13,22 +14,28 @@ from typing import Final
 
 import sqlalchemy as sa
 
+from recovery.model import states
 from recovery.model.inputs.new_messages import NewMessage
-from recovery.model.options import EXPIRES_IN
+from recovery.model.options import DEBOUNCE, EXPIRES_IN
 from recovery.model.workflows.new_steps import NO_DEADLINE
 from recovery.repositories.sql.common import Sql, among_parameter, cached_alias, is_among
-from recovery.repositories.sql.entries import DEADLINE, RUN_NOW, first_claimed_at
+from recovery.repositories.sql.entries import (
+    DEADLINE,
+    DEFAULT_DEADLINE,
+    NAMED_DEADLINE,
+    ROUNDING_SECONDS,
+    JournalEntrySql,
+    first_claimed_at,
+)
+from recovery.repositories.sql.messages.keys import name_of
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.callers import CallerSql
 from recovery.storage.schema import Tables
 from recovery.storage.settings import Settings
 
-DEFAULT: Final = "default"
-NAMED: Final = "named"
-ROUNDING_SECONDS: Final = 0.001
-SKEW_SECONDS: Final = 86_400.0
-"""How far a sender's clock may be ahead of the database's."""
+SKEW_SECONDS: Final = 3_600.0
+"""How far a sender's clock may differ from the database's."""
 
 
 class DeadlineRow(NumberedRow):
@@ -45,7 +52,9 @@ def needs_deadline_entry(message: NewMessage, settings: Settings) -> bool:
     if message.has_default_deadline:
         return message.expires_in != EXPIRES_IN  # A retry can have more time.
     now = time.time() if settings.clock is None else settings.clock.now
-    return message.times(now)[1] >= now + EXPIRES_IN - SKEW_SECONDS
+    available_at, deadline = message.times(now)
+    due_at = deadline - EXPIRES_IN
+    return due_at >= now - SKEW_SECONDS and (due_at <= available_at + SKEW_SECONDS or message.if_open == DEBOUNCE)
 
 
 class DeadlineSql(Sql):
@@ -59,11 +68,45 @@ class DeadlineSql(Sql):
     def record(self, messages: Iterable[NewMessage], numbers: Mapping[str, int]) -> None:
         """Record whether newly stored messages have the default deadline, where their times cannot tell."""
         unclear = (message for message in messages if needs_deadline_entry(message, self.settings))
-        self._add_entries({numbers[each.task_id]: DEFAULT if each.has_default_deadline else NAMED for each in unclear})
+        JournalEntrySql(self.unit).add_deadline_kinds(
+            {
+                numbers[each.task_id]: DEFAULT_DEADLINE if each.has_default_deadline else NAMED_DEADLINE
+                for each in unclear
+            }
+        )
 
     def defaults_among(self, numbers: Sequence[int]) -> set[int]:
         """Return those of the tasks for which nobody has named a deadline."""
         return {row.number for row in self._read(numbers) if row.is_default}
+
+    def pin(self, row: TaskRow) -> None:
+        """Record that a locked task has the default deadline, if it has, before it is made claimable early."""
+        JournalEntrySql(self.unit).add_deadline_kinds(
+            dict.fromkeys(self.defaults_among([row.number]), DEFAULT_DEADLINE)
+        )
+
+    def spare_blocked(self, late: Sequence[TaskRow]) -> set[int]:
+        """Give locked tasks the moved deadline of their key's holder, if theirs is a default. Return those tasks."""
+        blocked = [row for row in late if row.state == states.BLOCKED and row.key is not None]
+        keys = self.tables.task_keys
+        tasks = self.tables.tasks
+        journal = self.tables.journal
+        is_moved = (
+            journal.c.number == tasks.c.number,
+            journal.c.subject == DEADLINE,
+            journal.c.reason == DEFAULT_DEADLINE,
+        )
+        spared: set[int] = set()
+        for name in set(map(name_of, blocked)):
+            holder = sa.select(keys.c.holder).where(keys.c.name == name).scalar_subquery()
+            moved = sa.select(tasks.c.deadline).where(tasks.c.number == holder, sa.exists().where(*is_moved))
+            deadline = self.execute(moved).scalar()
+            if line := [row for row in blocked if name_of(row) == name and row.now < (deadline or 0.0)]:
+                defaults = self.defaults_among([row.number for row in line])
+                self.update(tasks, [row for row in line if row.number in defaults], deadline=deadline)
+                spared |= defaults
+        JournalEntrySql(self.unit).add_deadline_kinds(dict.fromkeys(spared, DEFAULT_DEADLINE))
+        return spared
 
     def move(self, row: TaskRow, wait_ends_at: float) -> float:
         """Move a locked task's default deadline to a week after a wait, and return the deadline that it has now.
@@ -98,18 +141,12 @@ class DeadlineSql(Sql):
                 defaults |= self.defaults_among(callers.open_calls([row.number]))
                 self.update(self.tables.tasks, [row], deadline=self._moved[row.number])
         # Only now that the request is locked, because an insert waits for another's insert of the same entry.
-        self._add_entries(dict.fromkeys(sorted(defaults), DEFAULT))
+        JournalEntrySql(self.unit).add_deadline_kinds(dict.fromkeys(sorted(defaults), DEFAULT_DEADLINE))
         self._moved = {}
 
     def _read(self, numbers: Sequence[int]) -> list[DeadlineRow]:
         query = _deadlines(self.tables, is_one=len(numbers) == 1)
         return self.fetch(DeadlineRow, query, **among_parameter("numbers", list(numbers)))
-
-    def _add_entries(self, reasons: Mapping[int, str]) -> None:
-        entry = {"subject": DEADLINE, "fence": 0, "attempt": 0, "owner": "", "claimed_at": 0.0, "ended_at": 0.0}
-        if entries := [entry | {"number": number, "reason": reason} for number, reason in reasons.items()]:
-            insert = self.backend.insert_new(self.tables.journal, "number", "subject", "fence")
-            self.backend.insert(self.connection, insert, entries)
 
 
 @cache
@@ -118,19 +155,15 @@ def _deadlines(tables: Tables, *, is_one: bool) -> sa.Executable:
     journal = tables.journal
     caller = cached_alias(tasks, "caller")
 
-    def reason_of(subject: str) -> sa.ScalarSelect[str]:
-        entries = sa.select(journal.c.reason).where(journal.c.number == tasks.c.number, journal.c.subject == subject)
-        return entries.limit(sa.literal_column("1")).scalar_subquery()
-
+    kind = sa.select(journal.c.reason).where(journal.c.number == tasks.c.number, journal.c.subject == DEADLINE)
     due_at = tasks.c.deadline - EXPIRES_IN
-    began_at = sa.func.coalesce(first_claimed_at(tables), tasks.c.claimed_at, tasks.c.available_at)
-    may_begin_early = tasks.c.burst_at.is_not(None) | reason_of(RUN_NOW).is_not(None)
-    # Releases up to 0.12.0 have stored no entries. The second condition recognizes their long, named deadlines.
-    has_a_week = (due_at >= tasks.c.received_at - ROUNDING_SECONDS) & (
-        (due_at <= began_at + ROUNDING_SECONDS) | may_begin_early
-    )
+    available_at = sa.func.coalesce(tasks.c.first_due_at, tasks.c.available_at)
+    began_at = sa.func.coalesce(first_claimed_at(tables), tasks.c.claimed_at, available_at)
+    was_not_early = (due_at <= available_at + ROUNDING_SECONDS) & (due_at <= began_at + ROUNDING_SECONDS)
+    # Debouncing can make a task claimable before its delay has ended.
+    has_a_week = (due_at >= tasks.c.received_at - ROUNDING_SECONDS) & (was_not_early | tasks.c.burst_at.is_not(None))
     callers_deadline = sa.select(caller.c.deadline).where(caller.c.number == tasks.c.caller).scalar_subquery()
     by_times = sa.case((tasks.c.caller.is_(None), has_a_week), else_=tasks.c.deadline >= callers_deadline)
-    is_default = sa.func.coalesce(reason_of(DEADLINE) == DEFAULT, by_times).label("is_default")
+    is_default = sa.func.coalesce(kind.scalar_subquery() == DEFAULT_DEADLINE, by_times).label("is_default")
     rows = sa.select(tasks.c.number, tasks.c.caller, is_default)
     return rows.where(is_among(tasks.c.number, "numbers", is_one=is_one))
