@@ -196,12 +196,12 @@ def test_11_6_once_takes_every_result_and_a_call_every_function(queue):
 
     @app.task(steps=True)
     def request(task):
-        values = [task.once(download), task.once({1: b"a"}.values), task.once(dict, {"1": range(2)})]
+        values = [task.once(download).hex(), task.once({1: b"a"}.values), task.once(dict, {"1": range(2)})]
         tomorrow = datetime.fromtimestamp(90_000, UTC)
         return [*values, task.call(mail.message(1), deadline=tomorrow), *task.call_all(map(mail.message, (2, 3)))]
 
     task = run_request(queue, app, queue.send(request.message()).task_id)
-    assert (task.result, task.ended_at) == (["/w==", ["a"], {"1": [0, 1]}, 1, 2, 3], 1_000 + 7_200), task.reason
+    assert (task.result, task.ended_at) == (["ff", ["a"], {"1": [0, 1]}, 1, 2, 3], 1_000 + 7_200), task.reason
 
 
 SHOP = """
