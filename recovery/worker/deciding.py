@@ -147,7 +147,7 @@ class Decider:
             return endings.suspended(claim, replay.waits_for), None
         else:
             if replay is not None:
-                error = replay.ending_error(error)
+                error = replay.error or error
             try:
                 if error is None:
                     if attempt.callee.new_session is not None:

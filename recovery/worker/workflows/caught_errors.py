@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 from recovery import handlers
@@ -21,34 +20,24 @@ class CaughtErrors:
         self._permanent: tuple[type[Exception], ...] = (handlers.Permanent, *permanent)
         self._steps: dict[int, tuple[Exception, int]] = {}
         """Each error with its step's number, by the error's id."""
-        self._originals: dict[int, Exception] = {}
 
     def __contains__(self, error: object) -> bool:
         return id(error) in self._steps
 
-    def first_raised(self, error: Exception, number: int, secrets: Secrets) -> tuple[Exception, Facts | None] | None:
-        """Return what the handler gets for the error of a step's function, and its stored form if it can have one.
-
-        That is the error of a replay, so that code which a replay would break fails in its first run. Return None if
-        the handler may not catch the error.
-        """
+    def admit(self, error: Exception, number: int) -> bool:
+        """Record the error of a step's function if the handler may catch it, and return whether it may."""
         if not self._is_permanent(error):
-            return None
+            return False
         try:
             error.__traceback__ = error.__traceback__
         except AttributeError:  # A frozen exception cannot pass through a context manager.
-            return None
+            return False
         self._steps[id(error)] = error, number
-        with suppress(Exception):  # Its class may be written in any way.
-            stored = stored_error(error, secrets)
-            if isinstance(rebuilt := self.replayed(stored, number), type(error)):
-                self._originals[id(rebuilt)] = error
-                return rebuilt.with_traceback(error.__traceback__), stored
-        return error, None
+        return True
 
-    def original(self, error: BaseException | None) -> BaseException | None:
-        """Return the function's own exception if this one stands for it, and otherwise this one."""
-        return self._originals.get(id(error), error)
+    def stored_form(self, error: Exception, secrets: Secrets) -> Facts | None:
+        """Return what to store of an error, or None if no replay could rebuild it."""
+        return stored_error(error, secrets, self._permanent)
 
     def replayed(self, stored: Facts, number: int) -> Exception:
         """Rebuild and record a step's stored error. This can raise anything."""
@@ -70,7 +59,6 @@ class CaughtErrors:
     def forget(self) -> None:
         """Drop the errors, because their tracebacks keep the handler's variables alive."""
         self._steps = {}
-        self._originals = {}
 
     def _is_permanent(self, error: BaseException | None) -> bool:
         return isinstance(error, self._permanent) and not isinstance(error, ASKS_FOR_ANOTHER_RUN)

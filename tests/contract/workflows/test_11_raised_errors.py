@@ -1,8 +1,11 @@
 """A step's permanent error raises in the handler, and any other ends the attempt (clause 11.40)."""
 
 import errno
+import sqlite3
+from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,6 +13,7 @@ from types import SimpleNamespace
 import pydantic
 import pytest
 import sqlalchemy as sa
+from pydantic_core import PydanticCustomError
 
 from recovery import App, Permanent, Queue, Retry, WrongState
 from recovery.testing import run_claimable, run_request
@@ -235,13 +239,27 @@ class HttpError(Exception):
     def __init__(self):
         self.response = SimpleNamespace(status_code=402, text="no funds")
         self.lines, self.raw = [Line(Decimal(1))], b"raw"
+        self.values = Path("a.csv"), {1, 2}, timedelta(days=1, microseconds=1)
+        self.orig = sqlite3.IntegrityError("duplicate")
+        self.args = (OrderedDict(a=1),)
 
     def __str__(self):
         return self.response.text
 
 
+class Row(pydantic.BaseModel):
+    cents: int
+    count: int = pydantic.Field(gt=0)
+    code: str
+
+    @pydantic.field_validator("cents", "code")
+    @classmethod
+    def refuse(cls, value):
+        raise ValueError("no") if value == 1 else PydanticCustomError("odd", "{code} is odd", {"code": value})
+
+
 def raises_http_error():
-    raise HttpError
+    raise HttpError from KeyError("sku")
 
 
 @pytest.mark.parametrize(
@@ -249,6 +267,14 @@ def raises_http_error():
     [
         (raises_http_error, lambda error: (str(error), error.response.status_code), ("no funds", 402)),
         (raises_http_error, lambda error: (error.lines, error.raw), ([Line(Decimal(1))], b"raw")),
+        (raises_http_error, lambda error: error.values, (Path("a.csv"), {1, 2}, timedelta(days=1, microseconds=1))),
+        (
+            raises_http_error,
+            lambda error: (type(error.orig), repr(error.__cause__)),
+            (sqlite3.IntegrityError, "KeyError('sku')"),
+        ),
+        (raises_http_error, lambda error: isinstance(error.response, SimpleNamespace), True),
+        (lambda: Row(cents=1, count=0, code="x"), lambda error: error.error_count(), 3),
         (lambda: Path("missing.csv").read_text(), str, "[Errno 2] No such file or directory: 'missing.csv'"),
         (lambda: pydantic.TypeAdapter(list[int]).validate_python(["x"]), lambda error: error.errors()[0]["loc"], (0,)),
     ],
@@ -267,19 +293,38 @@ def test_11_40_the_first_run_and_each_replay_get_the_same_error(queue, function,
     assert seen == [(wanted, seen[0][1])] * 2
 
 
-def test_11_40_what_no_replay_has_fails_the_first_run_but_a_hook_gets_the_original(queue):
-    def reads(task):
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize(
+    "read",
+    [lambda response: getattr(response, "text", ""), str, lambda response: response == 1],
+    ids=["text", "str", "eq"],
+)
+def test_11_40_the_first_run_has_the_whole_error_and_a_replay_fails_for_what_it_lacks(queue, read, waits):
+    effects = []
+
+    def handler(task):
         try:
             task.once(raises_http_error)
         except HttpError as error:
-            task.ask("boss", error.response.text)
+            read(error.response)
+            task.once(effects.append, "refund")
+            if waits:
+                task.sleep(1)
 
-    task = run_to_end(queue, app_with(reads, HttpError))
-    assert (task.state, task.attempts, "Catch the error inside" in task.reason) == ("failed", 1, True)
-    app, texts = app_with(lambda task: task.once(raises_http_error), HttpError), []
-    app.on_failure(lambda error, _: texts.append(error.response.text))
-    run_to_end(queue, app)
-    assert texts == ["no funds"]
+    task = run_to_end(queue, app_with(handler, HttpError))
+    assert (task.state, task.attempts, effects) == ("failed" if waits else "done", 1, ["refund"])
+    assert ("Catch the error inside" in str(task.reason)) == waits
+
+
+def test_11_40_a_copy_that_ends_the_request_is_reported_with_its_text(queue):
+    def handler(task):
+        try:
+            task.once(raises_http_error)
+        except HttpError:
+            task.sleep(1)
+            raise
+
+    assert run_to_end(queue, app_with(handler, HttpError)).reason.startswith("HttpError: no funds")
 
 
 def test_11_21_a_named_lambda_does_not_take_the_place_of_a_kept_cleanup(queue):

@@ -69,6 +69,32 @@ def test_11_39_each_way_to_send_counts_and_options_may_vary(queue, clock):
     assert mails(queue) == ["timed", "listed", "listed", "pooled", "finally"]
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_11_39_a_send_in_finally_waits_for_the_real_end(queue, is_async):
+    app, counts = app_with(None), []
+
+    @app.handler("plain")
+    def plain(_, task):
+        try:
+            for _ in range(3):
+                task.sleep(1)
+            counts.append(len(mails(queue)))
+        finally:
+            app.mail.send("ended")
+
+    @app.handler("async")
+    async def awaiting(_, task):
+        try:
+            for _ in range(3):
+                await task.sleep(1)
+            counts.append(len(mails(queue)))
+        finally:
+            await app.mail.send_async("ended")
+
+    assert run_request(queue, app, queue.send("async" if is_async else "plain", {}).task_id).state == "done"
+    assert (counts, mails(queue)) == ([0], ["ended"])
+
+
 def test_11_39_a_coroutine_and_a_child_count_too(queue):
     app = app_with(None)
 
@@ -168,14 +194,19 @@ def test_11_39_a_send_after_a_skipped_loop_is_recognized(queue):
     assert mails(queue) == ["paid"] * 2
 
 
-def test_11_39_each_round_of_a_shrinking_loop_sends_its_equal_reminder(queue):
+@pytest.mark.parametrize("follows_once", [False, True])
+def test_11_39_each_round_of_a_shrinking_loop_sends_its_equal_reminder(queue, follows_once):
     days = ["monday", "tuesday", "friday"]
 
     def handler(task, mail):
         for day in days.copy():
+            if follows_once:
+                task.named(f"mark {day}").once(lambda: days.pop(0))
+                mail.send("reminder")
             task.named(day).sleep(1)
-            mail.send("reminder")
-            days.remove(day)
+            if not follows_once:
+                mail.send("reminder")
+                days.remove(day)
 
     run_to_end(queue, app_with(handler))
     assert mails(queue) == ["reminder"] * 3
