@@ -68,7 +68,7 @@ async def flow(payload, task):
             case "keys of a call":
                 got = await task.named("counts").call(counts.message())
             case "name" | "name of a wait":
-                steps = task.named(f"charge {await task.once(start)}")
+                steps = task.named(f"charge {await task.once(start)}".replace(":", "."))
                 got = await (steps.once(int) if payload["case"] == "name" else steps.call(price.message())) and 0
             case "union":
                 got = await task.once(settle)

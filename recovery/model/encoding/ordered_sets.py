@@ -22,6 +22,9 @@ class _InOrder:
 
         return iter(sorted(super().__iter__(), key=rank))  # type: ignore[misc]
 
+    def __repr__(self) -> str:
+        return f"{{{repr([*self])[1:-1]}}}" if self else "set()"
+
 
 class StableSet(_InOrder, set[Any]):
     """A `set` in a step's result. The sets that its methods return keep that order too."""

@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
 
 from recovery.model.encoding.comparison import field_names
 from recovery.model.encoding.values import as_json
 from recovery.model.validation import JSON_DEPTH_MAX
 
-TypedParts = Mapping[int, tuple[Any, Any]]
-"""The parts of a run's results that are no JSON, each with its JSON, by id."""
+
+class TypedPart(NamedTuple):
+    """A part of a result that is no JSON, with its stored JSON. A model also has what it wrote when it arrived."""
+
+    value: Any
+    stored: Any
+    written: Any = None
+
+
+TypedParts = Mapping[int, TypedPart]
+"""Those parts of a run's results, by id."""
 typed_parts: Final[list[Callable[[], TypedParts]]] = []
 """The worker adds a function that returns those of the running workflow."""
 
@@ -18,17 +28,32 @@ typed_parts: Final[list[Callable[[], TypedParts]]] = []
 def as_stored(value: Any) -> Any:
     """Replace what the running workflow has got from its steps with JSON. Validate the output."""
     parts = next((found for read in typed_parts if (found := read())), None)
-    return value if parts is None else _as_stored(value, parts, JSON_DEPTH_MAX)
-
-
-def _as_stored(value: Any, parts: TypedParts, levels: int) -> Any:
-    is_result = id(value) in parts
-    if levels < 0:
+    if parts is None:
         return value
-    if type(value) is dict or (is_result and isinstance(value, dict)):
-        return {key: _as_stored(item, parts, levels - 1) for key, item in value.items()}
-    if type(value) is list or (is_result and isinstance(value, tuple | set | frozenset)):
-        return [_as_stored(item, parts, levels - 1) for item in value]
-    if is_result and field_names(value):  # The handler may have changed it.
-        return as_json(value, "payload")
-    return parts[id(value)][1] if is_result else value
+    try:
+        return _as_stored(value, parts, set())
+    except RecursionError:  # It is too deep for JSON, or contains itself.
+        return value
+
+
+def written(model: object) -> Any:
+    """Return a model's present JSON, or the model if it has none."""
+    with suppress(Exception):  # The handler may have put anything into it.
+        return as_json(model, "payload")
+    return model
+
+
+def _as_stored(value: Any, parts: TypedParts, outer: set[int]) -> Any:
+    part = parts.get(id(value))
+    is_dict = type(value) is dict or (part is not None and isinstance(value, dict))
+    if is_dict or type(value) is list or (part is not None and isinstance(value, tuple | set | frozenset)):
+        if id(value) in outer or len(outer) > JSON_DEPTH_MAX:
+            raise RecursionError
+        outer = outer | {id(value)}
+        if is_dict:
+            return {key: _as_stored(item, parts, outer) for key, item in value.items()}
+        return [_as_stored(item, parts, outer) for item in value]
+    if part is None:
+        return value
+    # Unless the handler has changed a model, its stored JSON counts. That lacks the fields that a deploy has added.
+    return now if field_names(value) and (now := written(value)) != part.written else part.stored

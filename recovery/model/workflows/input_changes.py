@@ -123,7 +123,7 @@ class Snapshot:
         objects = self._new_objects()  # An object that the step has given a connection is a client after all.
         for value, before, inner in self._objects.values():
             is_same = _are_same(_flattened(before.items()), _flattened((now := _undeclared(value)).items()))
-            if (not is_same or inner.changed_positions()) and objects.holds_only_data(now):
+            if (not is_same or inner.changed_positions()) and objects.holds_only_data([now, attributes_of(value)]):
                 return True
         return False
 

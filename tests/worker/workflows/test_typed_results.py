@@ -219,6 +219,49 @@ def test_11_6_a_deploy_may_add_only_an_optional_field_to_a_result(queue, is_opti
     assert task.result == {"note": ""} if is_optional else "no longer fits its type" in task.reason
 
 
+def test_11_6_a_new_optional_field_fails_no_call_that_passes_a_result_on(queue):
+    def release(**fields):
+        kind, app = create_model("Order", number=(int, 7), **fields), App()
+        app.handler("mail")(lambda payload: None)
+
+        def ship(order):
+            pass
+
+        ship.__annotations__ = {"order": kind}
+        ship = app.task(ship)
+
+        @app.task(name="flow", steps=True)
+        def flow(task):
+            order = task.once(returning(kind, kind()))
+            task.call("mail", {"order": order})
+            task.call(ship.message(order))
+            task.sleep(60)
+            order.number = 8
+            task.call("mail", {"order": order})
+
+        return app, flow
+
+    old, flow = release()
+    task_id = queue.send(flow.message()).task_id
+    run_claimable(queue, old)
+    assert run_request(queue, release(note=(str, ""))[0], task_id).state == "done"
+    assert queue.tasks(queue="mail")[0].payload == {"order": {"number": 8, "note": ""}}
+
+
+def test_11_6_a_named_loop_after_a_typed_result_may_lose_an_item(queue):
+    app, unpaid = App(), [1, 2]
+
+    @app.task(steps=True)
+    def flow(task):
+        task.once(returning(datetime, MORNING))
+        task.once(returning(Status, Status.PAID))
+        for number in unpaid:
+            task.named(f"pay {number}").once(unpaid.remove, number)
+            task.named(f"rest {number}").sleep(1)
+
+    assert (run_request(queue, app, queue.send(flow.message()).task_id).state, unpaid) == ("done", [])
+
+
 @pytest.mark.slow
 def test_11_6_types_with_a_token(queue, remote):  # noqa: F811
     app = App()
