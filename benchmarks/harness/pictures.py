@@ -263,6 +263,7 @@ def _headline_peers(points: list[Point]) -> list[Point]:
 
 def _peers_panel(point: Point) -> str:
     slots = "one slot" if point["slots"] == 1 else f"{point['slots']} slots"
+    slots += f", prefetch={point['prefetch']}" if point.get("prefetch") else ""
     return slots + (f", handlers wait {point['handler_ms']} ms" if point["handler_ms"] else "")
 
 

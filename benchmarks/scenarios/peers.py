@@ -3,9 +3,9 @@
 The clock runs from the first call of a handler until the database has no open task. Rows that say "loop" are
 hand-written loops over the library's calls; all others run the queue's own worker.
 
-Rows with the same "slots" and "handler ms" run one after the other, and are compared. The ratio in another queue's
-row is the speed of `recovery work` divided by that queue's, so above 1 recovery is faster. It is the median of the
-rounds' own ratios, and need not equal the quotient of the two rates.
+Rows with the same "slots", "handler ms" and "prefetch" run one after the other, and are compared. The ratio in another
+queue's row is the speed of `recovery work` divided by that queue's, so above 1 recovery is faster. It is the median of
+the rounds' own ratios, and need not equal the quotient of the two rates.
 
 With "no limit", pgqueuer goes on fetching batches however many jobs are running. "Limit of 10" is its
 `max_concurrent_tasks=10`. With "no pool" it has one connection, which is quicker for batches of 1. Where handlers wait,
@@ -27,6 +27,7 @@ from ..peers.queues import Row, compare, measure
 
 RATE = "tasks_processed_per_second"
 HANDLER_MS = 20
+PREFETCH = 60
 
 
 def _recovery(key: str, slots: int, scale: float, handler: str = "coroutine") -> Row:
@@ -54,18 +55,18 @@ def _huey(scale: float, *threads: int) -> Row:
     return Row("huey", label, queues.HUEY, scale, {"threads": threads})
 
 
-def _comparison(slots: int, *rows: Row, handler_ms: int = 0) -> tuple[Row, ...]:
+def _comparison(slots: int, *rows: Row, handler_ms: int = 0, prefetch: int = 0) -> tuple[Row, ...]:
     """`recovery work` with so many slots, and then the workers that it is compared with."""
-    facts = {"slots": slots, "handler_ms": handler_ms}
+    facts = {"slots": slots, "handler_ms": handler_ms, "prefetch": prefetch}
     return tuple(replace(row, options={**row.options, "handler_ms": handler_ms}, facts=facts) for row in rows)
 
 
 PREFETCHING = Row(
-    "prefetch", "recovery work, one slot, prefetch=60", queues.RECOVERY, 5, {"handler": "function", "prefetch": 60}
+    "prefetch", "recovery work, one slot", queues.RECOVERY, 5, {"handler": "function", "prefetch": PREFETCH}
 )
 COMPARISONS = (
     _comparison(1, _recovery("one-slot", 1, 1, "function"), _pgqueuer(1, 1, limit=1), _bullmq(1, 1), _huey(1, 1, 10)),
-    _comparison(1, PREFETCHING, _huey(1, 1, 10)),
+    _comparison(1, PREFETCHING, _huey(1, 1, 10), prefetch=PREFETCH),
     _comparison(
         10,
         _recovery("ten-slots", 10, 2),
