@@ -38,7 +38,8 @@ def test_what_is_imported_is_installed_and_nothing_else():
     imported.discard("markupsafe")  # It comes with Jinja2, whose API it is part of.
     packages = [{package.lower().replace("-", "_") for package in installed[name]} & required for name in imported]
     assert all(packages), imported
-    assert set().union(*packages) | {"aiosqlite", "tzdata"} == required  # SQLAlchemy and zoneinfo import these.
+    # SQLAlchemy, zoneinfo and urllib3 import these.
+    assert set().union(*packages) | {"aiosqlite", "tzdata", "idna"} == required
 
 
 def test_make_lists_its_targets():

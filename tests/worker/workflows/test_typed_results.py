@@ -1,5 +1,6 @@
 """A step's result arrives as its function declares it, in each run (clause 11.6)."""
 
+import threading
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
@@ -15,6 +16,7 @@ from sqlalchemy.orm import sessionmaker
 from typing_extensions import TypedDict
 
 from recovery import App, InvalidEnvelope, Permanent
+from recovery.model.encoding.step_results import typed_result
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -246,6 +248,37 @@ def test_11_6_a_new_optional_field_fails_no_call_that_passes_a_result_on(queue):
     run_claimable(queue, old)
     assert run_request(queue, release(note=(str, ""))[0], task_id).state == "done"
     assert queue.tasks(queue="mail")[0].payload == {"order": {"number": 8, "note": ""}}
+
+
+def test_11_6_an_earlier_releases_result_is_unclear_only_among_the_choices_of_one_union():
+    customer, product = (create_model(name, id=(int, 1)) for name in ("Customer", "Product"))
+    order = create_model("Order", ref=(int | str, 1), customer=(customer, ...), product=(product, ...))
+    stored = '{"ref": 1, "customer": {"id": 1}, "product": {"id": 2}}'
+    assert type(typed_result(stored, {}, returning(order, None)).product) is product
+    with pytest.raises(LookupError):
+        typed_result('{"id": 1}', {}, returning(customer | product, None))
+
+
+@dataclass
+class Crm:
+    lock: object = field(default_factory=threading.Lock)
+
+    def __post_init__(self):
+        self.calls = 0
+
+    def push(self):
+        self.calls += 1
+
+
+def test_11_6_a_dataclass_with_a_lock_is_a_client_and_may_count_its_calls(queue):
+    app = App()
+
+    @app.task(steps=True)
+    def flow(task):
+        task.once(Crm().push)
+        task.sleep(1)
+
+    assert run_request(queue, app, queue.send(flow.message()).task_id).state == "done"
 
 
 def test_11_6_a_named_loop_after_a_typed_result_may_lose_an_item(queue):
