@@ -12,7 +12,6 @@ import signal
 import sys
 import threading
 import time
-import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -60,8 +59,8 @@ def live(plan: Plan, role: str, name: str) -> None:
 
 
 def _prefetch_of(name: str) -> int:
-    """Half of the workers prefetch."""
-    return PREFETCH * (zlib.crc32(name.encode()) % 2)
+    """Every other process of a role prefetches, beginning with the first. A name ends with that count."""
+    return PREFETCH * (int(name.rpartition("-")[2]) % 2)
 
 
 def _stop_with_parent() -> None:
