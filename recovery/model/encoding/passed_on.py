@@ -12,7 +12,10 @@ from recovery.model.validation import JSON_DEPTH_MAX
 
 
 class TypedPart(NamedTuple):
-    """A part of a result that is no JSON, with its stored JSON. A model also has what it wrote when it arrived."""
+    """A value in a step's result that JSON cannot hold, such as a date, and the JSON that is stored for it.
+
+    For a model, `written` is its JSON at the time when the handler got it, which shows whether it was changed since.
+    """
 
     value: Any
     stored: Any
@@ -27,7 +30,7 @@ typed_parts: Final[list[Callable[[], TypedParts]]] = []
 
 def as_stored(value: Any) -> Any:
     """Replace what the running workflow has got from its steps with JSON. Validate the output."""
-    parts = next((found for read in typed_parts if (found := read())), None)
+    parts = next((running for read in typed_parts if (running := read())), None)
     if parts is None:
         return value
     try:

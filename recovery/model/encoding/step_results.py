@@ -241,5 +241,5 @@ def _lacks_own_fields(data: dict[str, Any], owner: Any) -> bool:
     has_base = any(output_names(base) for base in type(owner).__mro__[1:])
     if not has_base or data.keys() >= set(output_names(type(owner)).values()):
         return False
-    whole = as_json(owner, "result")  # Its own serializer may leave fields out, too.
-    return isinstance(whole, dict) and not data.keys() >= whole.keys()
+    own_json = as_json(owner, "result")  # Its own serializer may leave fields out, too.
+    return isinstance(own_json, dict) and not data.keys() >= own_json.keys()

@@ -199,19 +199,19 @@ class Snapshot:
 
 def restore_changes(facts: Facts, inputs: Mapping[str, Input]) -> bool:
     """Make the stored changes in place. Return False instead if the inputs are not as they were then."""
-    found: dict[str, list[Any]] = {}
+    by_key: dict[str, list[Any]] = {}
     for key, digest in facts["digests"].items():
         values = {id(each.value): each.value for each in _candidates(key, facts.get("names"), inputs)}
         current = (_Parts(value, facts.get("fields"), set()) for value in values.values())
         if len(fitting := [each.parts for each in current if each.digest() == digest]) != 1:
             return False
-        found[key] = fitting[0]
+        by_key[key] = fitting[0]
     try:
-        contents = [[_decoded(member, key, found) for member in encoded] for key, _, encoded in facts["containers"]]
+        contents = [[_decoded(member, key, by_key) for member in encoded] for key, _, encoded in facts["containers"]]
     except LookupError:  # A deploy has renamed a class, or an enum's member.
         return False
     for (key, position, _), members in zip(facts["containers"], contents, strict=True):
-        _fill(found[key][position], members)
+        _fill(by_key[key][position], members)
     return True
 
 

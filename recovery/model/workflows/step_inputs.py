@@ -153,27 +153,27 @@ class ComparedInputs:
         return stored != self.fingerprints.get(name) and compared_json(self._values[name]) is not None
 
     def _fingerprint(self, value: object) -> Fingerprint:
-        found: defaultdict[str, list[object]] = defaultdict(list)
+        by_path: defaultdict[str, list[object]] = defaultdict(list)
         parts = [("", value)]
         seen = set()
         # In an input that is JSON as a whole, a token or a time may be all that says what the step is for.
         is_lenient = self._are_deps or (type(value) not in SCALARS and compared_json(value) is None)
         for path, part in parts:  # The list grows during the loop.
             if type(part) in SCALARS:
-                found[path].append(part)
+                by_path[path].append(part)
             elif not self._are_deps and (name := self._objects.global_name(part)) is not None:
-                found[path] += [] if compared_json(part) is None else [name]  # One constant differs from another.
+                by_path[path] += [] if compared_json(part) is None else [name]  # One constant differs from another.
             elif (members := self._members(part, is_lenient=is_lenient)) is None:
                 text = task_function_name(part) or compared_json(part)
                 if text is not None and not (self._are_deps and isinstance(part, datetime)):
-                    found[path].append(text)
+                    by_path[path].append(text)
             else:
-                found[path].append([len(members) if isinstance(part, _CONTAINERS) else type(part).__name__])
+                by_path[path].append([len(members) if isinstance(part, _CONTAINERS) else type(part).__name__])
                 if id(part) not in seen or isinstance(part, tuple):  # Equal tuples may or may not be one object.
                     seen.add(id(part))
                     is_deep = path.count(".") >= PATH_FIELDS_MAX
                     parts += ((path if is_deep else path + step, member) for step, member in members)
-        return {path: content_hash(ascii(each))[:8] for path, each in found.items() if each}
+        return {path: content_hash(ascii(each))[:8] for path, each in by_path.items() if each}
 
     def _members(self, part: Any, *, is_lenient: bool) -> list[tuple[str, object]] | None:
         """List a part's members, each with its step in a path. Return None for a single value, a row or a client."""

@@ -119,11 +119,11 @@ class DeadlineSql(Sql):
         chain = []
         number: int | None = row.number
         while number is not None:
-            found = self._read([number])
-            if not (found and found[0].is_default):
+            rows = self._read([number])
+            if not (rows and rows[0].is_default):
                 return row.deadline
             chain.append(number)
-            number = found[0].caller
+            number = rows[0].caller
         self.update(self.tables.tasks, [row], deadline=deadline)
         self._moved |= {each: max(deadline, self._moved.get(each, deadline)) for each in chain}
         return deadline
