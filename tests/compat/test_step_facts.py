@@ -11,7 +11,7 @@ from tests.plugins.commands import ROOT, unpack_release
 
 pytestmark = pytest.mark.slow
 SHOP = """
-import dataclasses, datetime, decimal, os, sys, time, pydantic, recovery
+import dataclasses, datetime, decimal, os, sys, time, typing, uuid, pydantic, recovery
 from pydantic_ai import Agent
 from recovery.integrations.pydantic_ai import Durable
 from recovery.testing import run_claimable
@@ -45,6 +45,18 @@ def settle() -> Cart | Refund:
 def start() -> datetime.datetime:
     return datetime.datetime(2030, 1, 2)
 
+def ids() -> list[uuid.UUID]:
+    return [uuid.UUID(int=1)]
+
+def total() -> float:
+    return 50
+
+class Quote(pydantic.BaseModel):
+    cents: typing.Annotated[int, pydantic.BeforeValidator(lambda euros: 100 * euros)]
+
+def quote() -> Quote:
+    return Quote(cents=5)
+
 @app.handler("default")
 async def flow(payload, task):
     cart, order = Cart(20), {}
@@ -70,6 +82,14 @@ async def flow(payload, task):
             case "name" | "name of a wait":
                 steps = task.named(f"charge {await task.once(start)}".replace(":", "."))
                 got = await (steps.once(int) if payload["case"] == "name" else steps.call(price.message())) and 0
+            case "other name":
+                got = (await task.once(start), await task.named("charge").once(int))[1]
+            case "list in a name":
+                got = await task.named(f"charge {await task.once(ids)}").once(int)
+            case "number in a name":
+                got = await task.named(f"charge {await task.once(total)}").once(os.getpid) != os.getpid()
+            case "validator":
+                got = await task.once(quote)
             case "union":
                 got = await task.once(settle)
             case "damage":
@@ -116,8 +136,12 @@ COMMON = ["price", "dict", "deps", "other argument", "other deps"]
 
 
 def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(open_queue, work):
-    tasks = outcomes(open_queue(principal="shop"), work, "old", "new", [*COMMON, "name", "union"])
+    cases = [*COMMON, "name", "list in a name", "number in a name", "other name", "validator", "union"]
+    tasks = outcomes(open_queue(principal="shop"), work, "old", "new", cases)
     assert "may be step 2 under another name" in tasks.pop("name").reason
+    assert "may be step 2 under another name" in tasks.pop("list in a name").reason
+    assert (tasks.pop("number in a name").result, tasks.pop("other name").result) == ("True", "0")
+    assert "a validator may change it again" in tasks.pop("validator").reason
     assert "may not show its class" in tasks.pop("union").reason
     prices = "[Decimal('9.99'), Decimal('9.99')]"
     assert [task.result for task in tasks.values()] == [prices, "{'cents': 20}", "1", None, None]
@@ -127,7 +151,9 @@ def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(op
 def test_11_6_the_last_release_goes_on_rightly_or_leaves_the_request(open_queue, work):
     queue = open_queue(principal="shop")
     newer = {"dataclass": "15", "keys": "{7: 1}", "keys of a call": "{7: 1}", "name": "0", "name of a wait": "0"}
-    tasks = outcomes(queue, work, "new", "old", [*COMMON, *newer])
+    newer["list in a name"] = "0"
+    tasks = outcomes(queue, work, "new", "old", [*COMMON, *newer, "other name", "number in a name"])
+    assert (tasks["other name"].result, tasks["number in a name"].result) == ("0", "True")
     assert [tasks[case].result for case in COMMON] == ["['9.99', '9.99']", "{'cents': 20}", "1", None, None]
     assert all("differs" in tasks[case].reason for case in COMMON[3:])
     for case in newer:

@@ -19,7 +19,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 class Loss(Enum):
     """What a value can lose when it is sent as JSON, although its fields stay equal. Each has a text for the sender."""
 
-    ZONE = "would lose its time zone, and keep only the offset. To keep the zone, use zoneinfo.ZoneInfo"
+    ZONE = "would lose its time zone, and keep only the offset. To keep the zone, use astimezone(ZoneInfo(name))"
     ENUM = "arrives as the value of its enum. Annotate it with the enum, or send its .value"
     PRIVATE = (
         "is a private attribute, which JSON does not keep. Make it a field, or reset it to its default. If it need not "

@@ -22,6 +22,7 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.aliases import attribute_names, output_names
 from recovery.model.encoding.annotations import UNKNOWN_ENCRYPTED, MismatchError, Reader
+from recovery.model.encoding.canonical import canonical_json, without_ciphertexts
 from recovery.model.encoding.comparison import field_names, first_difference, mapped_objects
 from recovery.model.encoding.details import details_of, restored
 from recovery.model.encoding.encrypted import is_encrypted
@@ -81,21 +82,24 @@ def typed_result(text: str, types: Types, function: Callable[..., Any] | None) -
     reader = result_reader(function)
     if not (reader.converts or types):
         return plain
-    value = json.loads(text)
+    value = unread = json.loads(text)
     if reader.converts and "details" in types:
         value = reader.read(value)
     elif reader.converts and not types:  # An earlier release has stored it.
         with suppress(Exception):
             value = value if mapped_objects(typed := reader.read(value)) else typed
+    is_read = value is not unread
     restore_dropped_keys(plain, value)
     restore_order(plain, value)
-    if not types and _is_unclear(plain, value, reader):
+    if not types and (_is_unclear(plain, value, reader) or (is_read and _changes_when_read(value, reader))):
         raise LookupError
     values = {} if function is None else types.get("values", {})
 
     def mended(path: str, data: Any, part: Any) -> Any:
         if path in values:
             return _decoded(values[path], data)
+        if type(data) is int and type(part) is float:  # As a float, it would be another text in a step's name.
+            return data
         keys = types.get("keys", {}).get(path)
         if keys and isinstance(part, dict) and list(part) == list(data):  # Otherwise the annotation has read them.
             part.update(zip(map(decoded_value, keys), [part.pop(key) for key in data], strict=True))
@@ -176,7 +180,7 @@ def _unrestored(sent: Parts, got: Parts) -> Iterator[tuple[str, list[Any]]]:
             )
             if is_other and is_plain_json(part) and part == data:
                 yield path, []
-        elif field_names(part) and type(part) is not type(arrived) and not mapped_objects(part):
+        elif field_names(part) and not _has_class_of(part, arrived) and not mapped_objects(part):
             encoded = ["model", *class_name(type(part)), details_of(part, data) | {"typed": False}]
             with suppress(Exception):  # Its class may be local, or reject its own values.
                 yield from [] if first_difference(part, _decoded(encoded, data)) else [(path, encoded)]
@@ -195,11 +199,17 @@ def _lost_fields(result: Any, sent: Parts, got: Parts) -> Iterator[str]:
         kind = type(part).__name__
         keys = output_names(type(part))
         lacking = [name for name in field_names(part) or () if type(data) is dict and keys.get(name, name) not in data]
-        if type(part) is not type(arrived):
+        if not _has_class_of(part, arrived):
             yield f"the class of the {kind} at {_place(part, result)}. Define it at the top level of a module."
         for name in lacking if not getattr(type(part), "__pydantic_root_model__", False) else ():
             if first_difference(getattr(part, name, None), getattr(arrived, name, None)):
                 yield f"the excluded field {_place(part, result)}.{name}. Reset it, or remove the return annotation."
+
+
+def _has_class_of(part: object, arrived: object) -> bool:
+    """Return whether a model has arrived as its own class. A `Page` may arrive as the annotated `Page[Item]`."""
+    generic = getattr(type(arrived), "__pydantic_generic_metadata__", {})
+    return type(part) in (type(arrived), generic.get("origin"))
 
 
 def _place(part: object, result: object) -> str:
@@ -216,6 +226,15 @@ def _is_unclear(plain: Any, value: Any, reader: Reader) -> bool:
         ):
             return True
     return any(dropped_fields(plain, value))
+
+
+def _changes_when_read(value: Any, reader: Reader) -> bool:
+    """Return whether validators change a value each time, so that they have also changed its stored JSON."""
+    with suppress(Exception):  # Its annotation may be wrong, and a validator may raise anything.
+        first = as_json(value, "result")
+        second = as_json(reader.read(first), "result")
+        return without_ciphertexts(canonical_json(first)) != without_ciphertexts(canonical_json(second))
+    return False
 
 
 def has_keys(types: str | None) -> bool:

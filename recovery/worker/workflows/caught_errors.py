@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from typing import Final
 
 from recovery import handlers
 from recovery.errors import chain_of, failed_steps
-from recovery.model.secrets import Secrets
+from recovery.model.secrets import MASK, Secrets
 from recovery.model.workflows.step_facts import Facts
 from recovery.worker.workflows.raised_errors import rebuilt_error, stored_error
 
@@ -38,6 +39,12 @@ class CaughtErrors:
     def stored_form(self, error: Exception, secrets: Secrets) -> Facts | None:
         """Return what to store of an error, or None if no replay could rebuild it."""
         return stored_error(error, secrets, self._permanent)
+
+    def as_first_raised(self, error: Exception, stored: Facts | None, number: int) -> Exception:
+        """Return the error for the first run. If a replay gets masked texts, so must this run, to act the same."""
+        if stored is None or MASK not in json.dumps(stored):
+            return error
+        return self.replayed(stored, number).with_traceback(error.__traceback__)
 
     def replayed(self, stored: Facts, number: int) -> Exception:
         """Rebuild and record a step's stored error. This can raise anything."""

@@ -8,11 +8,13 @@ from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from pathlib import Path
+from types import MethodType
 from typing import Any, Final, NoReturn
 
 from recovery.handlers import Permanent
 from recovery.model.encoding.stored_values import class_name, decoded_value, encoded_value, named_class
 from recovery.model.secrets import MASK, Secrets, is_secret, masked_urls
+from recovery.worker.workflows.http_parts import as_argument, from_argument, http_attributes
 
 NOT_STORED: Final = (
     "In a replay, a step's error holds only data, so its {kind} has no {name}. Catch the error inside the step's "
@@ -27,7 +29,7 @@ class NotStoredError(Permanent):
 
 
 class ErrorPart:
-    """Stands for an object in a step's error, such as a response. It has only its class, its numbers and its flags."""
+    """Stands for an object in a step's error, such as a response. It has only its class and the stored attributes."""
 
     def __init__(self, kind: list[str], is_true: bool, attributes: dict[str, Any]) -> None:
         vars(self).update(attributes, _kind=kind, _is_true=is_true)
@@ -41,6 +43,8 @@ class ErrorPart:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):  # Libraries look for such names on any object.
             raise AttributeError(name)
+        if name == "json" and "content" in vars(self):  # A response's own method needs only the stored body.
+            return MethodType(named_class(*self._kind).json, self)
         raise NotStoredError(NOT_STORED.format(kind=self._kind[1], name=name))
 
     def __bool__(self) -> bool:
@@ -169,13 +173,15 @@ def _encoded(value: Any, secrets: Secrets, levels: int, name: object = "") -> li
                 class_name(kind),
                 member({each.name: getattr(value, each.name) for each in fields(kind)}),
             ]
+    if (argument := as_argument(value)) is not None:
+        return ["http", class_name(kind), _encoded(argument, secrets, LEVELS_MAX)]
     # The texts of an unknown object may be a request's body, or a login.
     public = ((key, part) for key, part in getattr(value, "__dict__", {}).items() if not key.startswith("_"))
     numbers = {key: part for key, part in public if part is None or type(part) in (bool, int, float)}
     is_true = True
     with suppress(Exception):  # An array has no truth value.
         is_true = bool(value)
-    return ["object", _encoded((class_name(kind), is_true, numbers), secrets, LEVELS_MAX)]
+    return ["object", _encoded((class_name(kind), is_true, numbers | http_attributes(value)), secrets, LEVELS_MAX)]
 
 
 def _masked(text: str, secrets: Secrets) -> str:
@@ -196,6 +202,8 @@ def _decoded(encoded: list[Any]) -> Any:
             return rebuilt_error(stored, ())
         case ["bytes", text]:
             return text.encode("latin-1")
+        case ["http", names, argument]:
+            return from_argument(named_class(*names), _decoded(argument))
         case ["object", parts]:
             return ErrorPart(*_decoded(parts))
         case ["dataclass", names, members]:

@@ -71,7 +71,7 @@ def test_11_39_each_way_to_send_counts_and_options_may_vary(queue, clock):
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_11_39_a_send_in_finally_waits_for_the_real_end(queue, is_async):
-    app, counts = app_with(None), []
+    app, counts, left = app_with(None), [], []
 
     @app.handler("plain")
     def plain(_, task):
@@ -80,7 +80,7 @@ def test_11_39_a_send_in_finally_waits_for_the_real_end(queue, is_async):
                 task.sleep(1)
             counts.append(len(mails(queue)))
         finally:
-            app.mail.send("ended")
+            left.append(app.mail.send("ended").ack)
 
     @app.handler("async")
     async def awaiting(_, task):
@@ -89,10 +89,11 @@ def test_11_39_a_send_in_finally_waits_for_the_real_end(queue, is_async):
                 await task.sleep(1)
             counts.append(len(mails(queue)))
         finally:
-            await app.mail.send_async("ended")
+            left.append((await app.mail.send_async("ended")).ack)
 
     assert run_request(queue, app, queue.send("async" if is_async else "plain", {}).task_id).state == "done"
     assert (counts, mails(queue)) == ([0], ["ended"])
+    assert left == ["deferred", "deferred", "deferred", "stored"]
 
 
 def test_11_39_a_coroutine_and_a_child_count_too(queue):

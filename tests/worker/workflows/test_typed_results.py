@@ -6,7 +6,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from itertools import count
-from typing import Any
+from typing import Any, Generic, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -23,6 +23,7 @@ from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 
 MORNING = datetime(2030, 3, 28, 9, tzinfo=ZoneInfo("Europe/Berlin"))
 NONE = object()
+T = TypeVar("T")
 
 
 class Status(Enum):
@@ -36,6 +37,10 @@ class User(BaseModel):
 
 class Admin(User):
     level: int = 3
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
 
 
 class Hidden(BaseModel):
@@ -138,6 +143,7 @@ def test_11_6_a_result_has_its_annotated_type(queue, way):
         ("OnlyForTypeCheckers", Decimal("9.99"), Decimal("9.99")),
         (Status | str, Status.PAID, Status.PAID),
         (list[User], [Admin()], [Admin()]),
+        (Page[User], Page(items=[Admin()]), Page[User](items=[Admin()])),
         (Doubled, Doubled(cents=1), Doubled(cents=1)),
         (Report, counted(), counted()),
         (Receipt, Receipt(at=datetime(2030, 1, 2, microsecond=7)), Receipt(at=datetime(2030, 1, 2))),
@@ -293,6 +299,27 @@ def test_11_6_a_named_loop_after_a_typed_result_may_lose_an_item(queue):
             task.named(f"rest {number}").sleep(1)
 
     assert (run_request(queue, app, queue.send(flow.message()).task_id).state, unpaid) == ("done", [])
+
+
+@pytest.mark.parametrize("way", ["once", "call"])
+def test_11_6_a_named_loop_of_typed_results_may_lose_its_first_item(queue, way):
+    app, unpaid = App(), [1, 2, 3, 4]
+
+    @app.task
+    def pay(number) -> Status:
+        if number != 2:
+            unpaid.remove(number)
+        return Status.PAID
+
+    @app.task(steps=True)
+    def flow(task):
+        for number in unpaid.copy():
+            if number == 4:
+                task.named("rest").sleep(1)
+            step = task.named(f"pay {number}")
+            step.once(pay, number) if way == "once" else step.call(pay.message(number))
+
+    assert (run_request(queue, app, queue.send(flow.message()).task_id).state, unpaid) == ("done", [2])
 
 
 @pytest.mark.slow
