@@ -25,8 +25,7 @@ NO_KEY: Final = (
 UNSTABLE: Final = (
     "{function} was not sent, because the text of its argument {argument} depends on the order of a dict or a set, or "
     "on the process. So equal arguments could give different texts. Build {option}= from an id, or give it a function "
-    "that sorts, such as {option}=lambda {argument}: str(sorted({argument}.items())) for a dict, or "
-    "str(sorted({argument})) for a set."
+    "that builds the same text with sorted({argument}.items()) for a dict, or with sorted({argument}) for a set."
 )
 _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 

@@ -46,7 +46,7 @@ def install() -> None:
 @cache
 def install_for_session_functions() -> None:
     """Install what only functions with `session=True` need."""
-    from sqlalchemy.orm import Mapper
+    from sqlalchemy.orm import Mapper, Session
 
     sa.event.listen(Mapper, "before_insert", _on_insert, raw=True)
     sa.event.listen(Mapper, "before_update", _on_update, raw=True)
@@ -60,6 +60,15 @@ def install_for_session_functions() -> None:
         return connection
 
     sa.Engine.connect = connect_observed  # type: ignore[assignment, method-assign]
+    attach = Session._before_attach
+
+    @wraps(attach)
+    def attach_kept_row(session: Session, state: InstanceState[Any], row: object) -> bool:
+        if (guard := guards.get(state.session_id)) is not None and guard.session is not session:
+            guard.hand_over(state)
+        return attach(session, state, row)
+
+    Session._before_attach = attach_kept_row  # type: ignore[assignment, method-assign]
 
 
 @cache

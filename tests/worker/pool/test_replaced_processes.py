@@ -190,6 +190,32 @@ def test_4_30_an_abandoned_thread_does_not_keep_a_process_from_ending(command, q
     assert "asyncio.to_thread" in command.run("work", "--app", "shop:app", "--drain").err
 
 
+GIVES_UP_A_CALL = """
+import concurrent.futures
+pool = concurrent.futures.ThreadPoolExecutor()
+
+@app.task(timeout_seconds=0.5, backoff=0, claim=True)
+def sync(claim, seconds, is_final):
+    job = pool.submit(time.sleep, seconds if claim.attempt == 1 else 0)
+    if is_final:
+        raise recovery.Permanent("gone")
+    job.result(timeout=0.2)
+"""
+
+
+@pytest.mark.slow
+@on_sqlite
+@pytest.mark.parametrize(("seconds", "is_final"), [(0.4, False), (600, False), (600, True)])
+def test_5_15_a_job_holds_its_key_only_until_the_timeout(command, queue, seconds, is_final):
+    (command.folder / "shop.py").write_text(SHOP + GIVES_UP_A_CALL)
+    payload = {"recovery:function": "sync", "seconds": seconds, "is_final": is_final}
+    task_id = queue.send("default", payload, key="ann").task_id
+    log = command.run("work", "--app", "shop:app", "--drain", "--grace", 0.1).err
+    task = queue.task(task_id)
+    assert (task.state, task.attempts) == (("failed", 1) if is_final else ("done", 2))
+    assert ("thread pool still runs" in log, "will be replaced" in log) == (seconds == 600, seconds == 600)
+
+
 @pytest.mark.slow
 @on_sqlite
 def test_4_30_a_shared_process_pool_does_not_keep_a_process_from_ending(command, queue):

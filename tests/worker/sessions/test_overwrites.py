@@ -549,7 +549,8 @@ def test_4_49_a_task_that_is_cancelled_during_its_rerun_commits_nothing(bank):
 @plain
 @only_postgresql
 @pytest.mark.parametrize("earlier", ["insert", "update of nothing", "undone update", "update", "delete"])
-def test_4_49_waiting_for_a_lock_is_a_conflict_only_while_holding_a_changed_row(bank, earlier):
+@pytest.mark.parametrize("is_number", [False, True])
+def test_4_49_waiting_for_a_lock_is_a_conflict_only_for_a_sum_while_holding_a_row(bank, earlier, is_number):
     """A request holds the row for a change to another column, until the function waits for it."""
     statements = {
         "insert": sa.insert(Point).values(order_id=7),
@@ -565,7 +566,10 @@ def test_4_49_waiting_for_a_lock_is_a_conflict_only_while_holding_a_changed_row(
             session.execute(statements.get(earlier, sa.update(Account).where(Account.id == 2).values(points=1)))
             if earlier == "undone update":
                 savepoint.rollback()
-        account.points = 40
+        if is_number:
+            account.points = 40
+        else:
+            account.due_on = date.max
 
     def commit_when_awaited():
         wait_for(lambda: request.scalar(WAITING))
@@ -577,8 +581,9 @@ def test_4_49_waiting_for_a_lock_is_a_conflict_only_while_holding_a_changed_row(
         pool.submit(commit_when_awaited)
         task = bank.run(deliver.message())
     reasons = [each.reason for each in bank.queue.explain(task.task_id).timeline if each.reason]
-    assert (task.state, stored(bank)[0]) == ("done", 40)
-    assert ["had locked the row" in reason for reason in reasons] == [True] * (earlier in ("update", "delete"))
+    assert (task.state, stored(bank)[0]) == ("done", 40 * is_number)
+    gives_way = is_number and earlier in ("update", "delete")
+    assert ["had locked the row" in reason for reason in reasons] == [True] * gives_way
 
 
 @pytest.mark.slow
@@ -665,6 +670,37 @@ def test_4_49_a_rerun_locks_the_rows_of_the_functions_own_search_path(bank):
         account.points += 10
 
     assert (bank.run(reward.message()).state, stored(bank)[0]) == ("done", 15)
+
+
+@plain
+@pytest.mark.parametrize("changes", ["before", "inside", "too late"])
+def test_4_26_a_helper_may_save_a_row_in_its_own_session_after_a_close(bank, changes):
+    @bank.task()
+    def reward(session):
+        account = session.get_one(Account, 1)
+        session.close()
+        if changes == "before":
+            account.points += 10
+        with bank.app.session.begin() as own:
+            own.add(account)
+            if changes == "inside":
+                account.points += 10
+        if changes == "too late":
+            account.state = "lost"
+
+    task = bank.run(reward.message())
+    assert (task.state, task.attempts) == ("failed" if changes == "too late" else "done", 1)
+    assert stored(bank)[0] == 10 * (changes != "too late")
+
+
+@plain
+def test_4_26_no_other_session_takes_a_row_without_a_close(bank):
+    @bank.task()
+    def reward(session):
+        with bank.app.session() as own, pytest.raises(sa.exc.InvalidRequestError, match="already attached"):
+            own.add(session.get_one(Account, 1))
+
+    assert bank.run(reward.message()).state == "done"
 
 
 def test_4_49_a_batch_runs_again_as_a_whole(bank):
