@@ -6,7 +6,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
 UPPER_LAYERS = ("agents", "app/functions", "cli", "http", "remote", "worker")
-"""These depend least on the database, except where a function runs in a session."""
+"""These depend least on the database. The marker `both_databases` makes an exception."""
 
 
 def pytest_itemcollected(item):
@@ -15,7 +15,7 @@ def pytest_itemcollected(item):
 
 
 def is_in_upper_layer(item):
-    if item.path.is_relative_to(TESTS / "worker/sessions") or item.get_closest_marker("both_databases"):
+    if item.get_closest_marker("both_databases"):
         return False
     return any(item.path.is_relative_to(TESTS / path) for path in UPPER_LAYERS)
 

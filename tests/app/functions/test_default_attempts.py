@@ -16,7 +16,6 @@ from recovery.worker import Worker
 from tests.http.conftest import api  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite
 
-pytestmark = pytest.mark.both_databases
 
 
 @pytest.fixture

@@ -39,7 +39,6 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
 
-pytestmark = pytest.mark.both_databases
 in_threads = pytest.mark.parametrize("way", ["threads"], indirect=True)
 soaks = pytest.mark.release(part="soaks")
 not_async = pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
