@@ -170,6 +170,7 @@ def install_cart(repo, module="cart.py"):
     return repo.home / "environment/bin/python", packages / "cart.pth"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "command"),
     [
@@ -413,6 +414,7 @@ def test_15_22_a_script_and_an_environment_in_the_users_checkout_may_do_the_chec
     assert task.state == "done", task.last_error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("check", "passes"),
     [
@@ -430,6 +432,7 @@ def test_15_18_a_pipeline_fails_if_any_of_its_programs_does(repo, check, passes)
         assert "any program of a pipeline" in task.last_error
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(
     "check",
@@ -821,6 +824,7 @@ def test_15_21_a_locked_worktree_is_kept_for_longer(repo):
     assert (kept / "my.env").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "is_kept"),
     [

@@ -79,6 +79,7 @@ def test_a_program_outlives_its_worker(command, program):
     assert (stored(command, task_id).result, stored(command, task_id).attempts) == ("the answer", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running:ResourceWarning")  # It outlives its worker.
 @on_sqlite
 def test_a_program_that_failed_runs_again(command, tmp_path, monkeypatch):

@@ -130,6 +130,7 @@ def test_4_31_mistakes_say_what_to_change(options, sentence):
         confirming(App(**options)).send(1)
 
 
+@pytest.mark.slow
 def test_4_31_threads_and_forks_share_an_app(url, queue):
     confirm = confirming(App(url=url, principal="shop"))
     with ThreadPoolExecutor(4) as threads:
@@ -301,6 +302,7 @@ def work(command, url, tmp_path):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "session", "sender"),
     [
@@ -351,6 +353,7 @@ def test_4_32_what_the_worker_prints_names_the_database_of_its_app(work, command
     assert f"recovery show {task_id[:12]} --url {url}" in ran.out
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_2_a_dropped_app_may_be_collected_while_its_thread_has_locked_the_files(database_url):
     script = f"""

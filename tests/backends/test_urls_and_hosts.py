@@ -101,6 +101,7 @@ def test_9_10_an_empty_url_never_leads_to_another_database(monkeypatch, tmp_path
         call(" ")
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("words", [["status"], ["purge"], ["mcp"], ["up"], ["up", "team.toml"]], ids=" ".join)
 def test_9_10_an_empty_option_does_not_mean_the_variable(command, words):

@@ -34,6 +34,7 @@ def paste(command, text, *options):
     assert ran.code == 0, ran.err
 
 
+@pytest.mark.slow
 def test_the_command_in_the_warning_of_a_downgrade(command, queues, caplog):
     for queue in queues:
         queue.send("mail", {})
@@ -44,6 +45,7 @@ def test_the_command_in_the_warning_of_a_downgrade(command, queues, caplog):
     assert queues[1].count_tasks() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["postgresql"], indirect=True)
 def test_the_command_of_a_downgrade_names_a_schema_that_only_the_search_path_has(command, caplog):
     run(plain_engine(command.url), "CREATE SCHEMA reports")
@@ -58,6 +60,7 @@ def test_the_command_of_a_downgrade_names_a_schema_that_only_the_search_path_has
     assert "tasks" in table_names(command.url)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["postgresql"], indirect=True)
 def test_the_command_for_a_search_path_that_the_schema_option_would_refuse(command):
     default_path = f'ALTER DATABASE {sa.make_url(command.url).database} SET search_path TO "shop-prod"'
@@ -77,6 +80,7 @@ def test_the_command_for_missing_tables(command):
     assert "reports_tasks" in table_names(command.url)
 
 
+@pytest.mark.slow
 def test_the_retry_command_of_an_overview_in_python(command, queues, clock):
     clock.advance(time.time() - clock.now)
     for queue in queues:
@@ -87,6 +91,7 @@ def test_the_retry_command_of_an_overview_in_python(command, queues, clock):
     assert [queue.count_tasks(state="pending") for queue in queues] == [1, 0]
 
 
+@pytest.mark.slow
 def test_the_purge_command_of_a_worker(command, queues, caplog):
     for queue in queues:
         queue.send("mail", {}, reply_to=None)
@@ -96,6 +101,7 @@ def test_the_purge_command_of_a_worker(command, queues, caplog):
     assert [queue.count_tasks() for queue in queues] == [0, 1]
 
 
+@pytest.mark.slow
 def test_the_command_that_removes_a_schedule(command, queues, clock, caplog):
     old = App()
     old.task(lambda: None, name="tidy", cron="@yearly")

@@ -47,6 +47,7 @@ def listed(queue, **criteria):
     return numbers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 def test_8_2_a_time_filter_finds_exactly_its_tasks(database_url, monkeypatch, seed):
     """The numbers have gaps, senders overlap, some tasks end days later, and some had a wrong clock."""
@@ -147,6 +148,7 @@ NOT_FOUND = r"""
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("searches", "orders"), [(FOUND, [1_000]), (NOT_FOUND, [])], ids=["found", "not found"])
 def test_8_2_an_argument_is_compared_by_its_value(shop, searches, orders):
     for search in searches.strip().replace("\n    ", " | ").split(" | "):

@@ -130,6 +130,7 @@ def test_8_19_different_errors_from_one_line_are_counted_apart(queue, clock, run
     assert re.findall(r"(\d+) with HTTPError: status", run("recovery status")) == ["5", "5"]
 
 
+@pytest.mark.slow
 def test_8_19_the_command_of_waiting_retries_runs_just_those(queue, clock, run):
     for function in ("invoice", "refund"):
         send(queue, 2, function)
@@ -146,6 +147,7 @@ def test_8_19_the_command_of_waiting_retries_runs_just_those(queue, clock, run):
         assert len(queue.claim_batch("w", 9)) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True])
 def test_8_14_status_names_a_key_whose_task_keeps_failing_and_its_commands_work(queue, clock, run, is_call):
     app = App()
@@ -523,6 +525,7 @@ def test_8_14_keys_share_the_slots_when_a_batch_expires(queue, clock, key_count)
     assert concerns(queue)["will_expire"].count == pytest.approx(90, rel=0.2)
 
 
+@pytest.mark.slow
 def test_8_14_expired_tasks_are_no_starts(queue, clock):
     for _ in range(24):
         send(queue, 12, expires_in=600)
@@ -537,6 +540,7 @@ def test_8_14_the_time_without_workers_does_not_count_for_their_rate(queue, cloc
     assert not concerns(queue)
 
 
+@pytest.mark.slow
 def test_8_14_a_pause_counts_the_tasks_behind_its_keys_and_blames_no_key(queue, clock):
     paused = {"reason": "paused", "began": False, "delay": 60, "declined": Declined.PAUSED}
     for _ in range(8):
@@ -657,6 +661,7 @@ def test_8_14_a_claimable_task_does_not_wait_for_the_line_of_another_key(queue, 
     assert not concerns(queue)
 
 
+@pytest.mark.slow
 def test_8_14_a_key_that_falls_behind_in_a_fair_queue(queue, clock):
     queue.limit("default", fair=True)
     for _ in range(10):
@@ -893,6 +898,7 @@ def test_8_21_a_secret_that_the_handler_removes_is_masked_but_the_place_is_not(q
     assert "at test_8_incidents.py:" in concerns(queue)["failed"].groups[0].cause
 
 
+@pytest.mark.slow
 def test_8_14_successes_before_an_outage_do_not_excuse_its_slow_failures(queue, clock):
     send(queue, 105)
     queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 100)])

@@ -108,6 +108,7 @@ def test_8_24_every_excerpt_is_short_and_has_the_function_and_no_secret(queue, p
     assert "s3cr3t" not in text
 
 
+@pytest.mark.slow
 def test_8_24_displays_read_no_large_text(queue):
     """This is measured by the memory that they take."""
     for user in range(3):

@@ -47,6 +47,7 @@ def test_9_1_migrate(backend, empty_url):
         assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
 def test_9_1_prefixes_share_a_database(empty_url):
     """Two applications with different table prefixes do not see each other."""
     for prefix in ("one_", "two_"):
@@ -113,6 +114,7 @@ def test_9_2_refused_urls(tmp_path, monkeypatch, url):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_9_2_a_file_without_wal(tmp_path):
     """A file in another journal mode is switched to WAL, beside the application's idle connection."""
     url = f"sqlite:///{tmp_path}/recovery.db"
@@ -130,6 +132,7 @@ def test_9_2_a_file_without_wal(tmp_path):
     plain.dispose()
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_2_another_encoding(backend, postgres_server):
     """A database that is not in UTF-8 is refused."""

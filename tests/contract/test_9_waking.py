@@ -112,6 +112,7 @@ def test_9_12_a_dispatcher_is_woken(queue, database_url):
             dispatcher.stop()
 
 
+@pytest.mark.slow
 def test_9_12_parent_and_child_are_woken_after_a_fork(queue):
     """Each has a connection of its own."""
 
@@ -124,6 +125,7 @@ def test_9_12_parent_and_child_are_woken_after_a_fork(queue):
         work()
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_12_one_connection_listens_and_may_be_cut(queue, open_queue, database_url):
     """Queues of one process share it. It comes back, and goes when they are closed."""

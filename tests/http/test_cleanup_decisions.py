@@ -98,6 +98,7 @@ def test_11_26_a_result_does_not_restart_a_refunded_request(queue):
     assert shop.effects == ["charge", "refund"]
 
 
+@pytest.mark.slow
 def test_11_8_the_api_needs_the_decision(queue, remote):
     task_id = Shop(queue).fail_once()
     with pytest.raises(WrongState, match="--despite-cleanup"):

@@ -48,6 +48,7 @@ def test_6_12_only_a_task_that_is_done_by_its_sender_or_an_operator(open_queue):
     assert (task.sender, task.parent) == ("boss", retry)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_6_12_a_token_also_needs_the_right_to_send(api, open_queue, monkeypatch):
     queue = open_queue(principal="me")

@@ -62,6 +62,7 @@ def text_in(visitor, name):
     return html.unescape(field[1] or field[2])
 
 
+@pytest.mark.slow
 @both_orders
 @pytest.mark.parametrize("overlap", [True, False])
 def test_8_17_a_schedules_form_sends_one_task(firm, boss, twice, overlap):
@@ -148,6 +149,7 @@ def test_8_17_a_cancel_says_that_it_was_too_late(firm, boss):
     assert re.search("too late to cancel .* done in default.* What you wrote wrong customer", boss.text)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_8_17_a_refused_form_comes_back_with_its_text(firm, boss):
     path = f"/tasks/{failed_task(firm)}"
@@ -170,6 +172,7 @@ def test_8_17_a_refused_form_comes_back_with_its_text(firm, boss):
     assert (text_in(boss, "why"), "must not overlap" in boss.text) == ("once more", True)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_8_17_an_answer_that_comes_second_is_not_lost(firm, boss):
     path = question_path(firm)
@@ -177,6 +180,7 @@ def test_8_17_an_answer_that_comes_second_is_not_lost(firm, boss):
     assert "What you wrote That <evil> one." in boss.post(path, do="answer", answer="That <evil> one.").text
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_8_17_text_outlives_the_sign_in(api, firm, boss, unchanged):
     path, token = question_path(firm), firm.create_token("boss", answers=True)
@@ -227,6 +231,7 @@ def test_8_17_the_form_sends_no_task_function(firm, owner):
     assert 'name="function"' not in refused.html
 
 
+@pytest.mark.slow
 def test_17_8_a_pause_is_not_the_reason_for_another_tenants_backlog(firm, boss):
     firm.note_worker("w", ["default"], slots=[WorkerSlots(("default",), 1, 1)])
     firm.send("default", {})
@@ -252,6 +257,7 @@ def test_17_13_the_page_names_five_more_paused_tenants_and_unpauses_them(firm, b
     assert [pause.tenant for pause in firm.queues()[0].limit.paused_tenants] == list("acdefgh")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_1_6_no_page_shows_a_direction_override_and_its_forms_still_find_the_name(firm, owner):
     name = f"mail{OVERRIDE}"

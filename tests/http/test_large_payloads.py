@@ -68,6 +68,7 @@ def test_14_6_a_webhook_has_small_limits_unless_the_setting_is_given(queue, data
         assert post(api, github(queue, fields=["n"]), {"n": 1, "text": "x" * 2**22}, delivery="d-2")[0] == status
 
 
+@pytest.mark.slow
 def test_8_24_the_page_shows_excerpts_and_the_api_everything(queue, api, token):
     task_id = queue.send("default", MAIL).task_id
     queue.finish(queue.claim("w"), LARGE)
@@ -81,6 +82,7 @@ def test_8_24_the_page_shows_excerpts_and_the_api_everything(queue, api, token):
     assert (task["payload"], task["result"]) == (MAIL, LARGE)
 
 
+@pytest.mark.slow
 def test_8_24_the_commands_show_excerpts_and_json_everything(queue, command, api, token):
     task_id = queue.send("default", MAIL).task_id
     for place in ((), ("--url", api.url)):

@@ -199,6 +199,7 @@ def test_a_worker_with_a_token_works(command, tokens):
     assert api.call("POST", f"/v1/tasks/{retried[1]['task']}/cancel", {}, tokens["boss"])[1]["cancelled"]
 
 
+@pytest.mark.slow
 @on_sqlite
 @reaches_recursion_limit
 def test_errors_say_what_to_do(command, tokens):

@@ -73,6 +73,7 @@ def test_14_20_of_several_deliveries_at_once_one_is_the_event(api, queue, rounds
             assert sorted(future.result()[0] for future in posts) == [200, 200, 202]
 
 
+@pytest.mark.slow
 def test_14_20_a_body_that_gives_no_name_is_a_recorded_refusal(api, queue):
     hook = github(queue, emit="order:{data.order}")
     for number, order in enumerate(UNUSABLE):

@@ -82,6 +82,7 @@ def test_8_21_a_secret_is_declared_for_each_task_of_a_batch(open_queue):
     assert set(errors) == {"ConnectionError: 429 for ***"}
 
 
+@pytest.mark.slow
 def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
     (command.folder / "shop.py").write_text(LOGS_ITS_REQUEST)
     with Queue.open(command.url, principal="shop") as queue:
@@ -92,6 +93,7 @@ def test_8_21_a_declared_secret_is_masked_in_the_workers_json_log(command):
     assert "Signing with '***'" in ran.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [str, repr, json.dumps, quote, quote_plus, html.escape, str.encode])
 def test_8_21_each_form_is_masked_everywhere_before_it_is_shortened(open_queue, way, caplog, form):
     secret = "Zq9xW7 +/=é'\n<" + "Zq9xW7" * 4000
@@ -179,6 +181,7 @@ def test_8_21_outside_a_task_it_only_checks_the_type():
         recovery.mask(URL.encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [{}, {"recovery:function": "mail"}, {"prompt": f"Open {LINK}"}])
 def test_8_21_a_links_token_is_masked_for_people_only(command, others):
     with Queue.open(command.url, principal="shop") as queue:

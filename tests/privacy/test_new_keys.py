@@ -103,6 +103,7 @@ def test_4_48_a_schedule_is_added_again(open_queue):
         shop.add_schedule("nightly", "0 3 * * *", deploy(NEW, OLD)[0].tasks["mail"].message(LINKS, {"id": 8}))
 
 
+@pytest.mark.slow
 def test_4_48_each_task_runs_once_during_a_rolling_deploy(open_queue, clock, caplog):
     """Workers with either order of the keys take turns."""
     shop = open_queue(principal="shop")

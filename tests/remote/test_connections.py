@@ -134,6 +134,7 @@ def test_wait_asks_again_when_a_proxy_ends_a_long_poll(gateway, queue):
             remote.claim("w")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", [{"status": 401}, {"status": 503, "error": "ReadOnly"}])
 def test_a_refusal_after_a_lost_answer_leaves_the_doubt(gateway, problem):
     """The message may be stored, so the sender must not hear that nothing was changed."""

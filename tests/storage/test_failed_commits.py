@@ -70,6 +70,7 @@ def test_10_1_an_answer_is_lost(place, twin, method):
     place.end_all()
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_10_1_the_repeat_learns_what_is_stored(place, open_queue, moment):

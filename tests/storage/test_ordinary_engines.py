@@ -312,6 +312,7 @@ def test_9_32_a_program_that_exits_leaves_no_log_behind(database_url):
     assert not Path(f"{sa.make_url(database_url).database}-wal").exists()
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize(
     ("statement", "takes_lock"), [("VACUUM INTO '{copy}'", False), ("VACUUM", True), ("PRAGMA wal_checkpoint", True)]

@@ -11,6 +11,7 @@ from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_postgresql, only_sqlite
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize(("has_tables", "by_engine"), [(False, False), (True, False), (True, True)])
 def test_9_2_the_switch_to_wal_warns_about_backups(empty_url, tmp_path, caplog, has_tables, by_engine):
@@ -24,6 +25,7 @@ def test_9_2_the_switch_to_wal_warns_about_backups(empty_url, tmp_path, caplog, 
     assert caplog.text.count("no longer a backup") == has_tables
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_doctor_mends_a_sequence_that_is_behind(open_queue, database_url):
     def findings():

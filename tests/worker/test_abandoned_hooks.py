@@ -59,6 +59,7 @@ def exports(open_queue):
     return Exports(open_queue(principal="shop"))
 
 
+@pytest.mark.slow
 def test_4_40_each_ending_but_done_is_heard_once(exports, clock):
     exports.run()
     exports.send("killed")
@@ -72,6 +73,7 @@ def test_4_40_each_ending_but_done_is_heard_once(exports, clock):
     assert exports.run() == exports.run() == expected
 
 
+@pytest.mark.slow
 def test_4_40_earlier_retried_resolved_and_dropped_tasks_are_left_out(exports, clock):
     exports.cancelled("before the deploy")
     clock.advance(1)
@@ -150,6 +152,7 @@ def test_4_40_a_hook_gets_the_arguments_as_its_function_does_and_passes_the_back
     assert exports.heard == [(date.min, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slots", [1, 4])
 def test_4_40_hooks_take_turns_within_their_priority(exports, clock, slots):
     """The hooks come first in one priority, and last in the other. The order of the claims is the same."""
@@ -177,6 +180,7 @@ def test_4_40_hooks_take_turns_within_their_priority(exports, clock, slots):
     assert len(tasks) == 18
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slots", [1, 4])
 def test_4_40_behind_higher_priorities_hooks_get_one_start_in_four(exports, slots):
     exports.run()
@@ -190,6 +194,7 @@ def test_4_40_behind_higher_priorities_hooks_get_one_start_in_four(exports, slot
     assert hooks == 4 or (slots, hooks) == (4, 3)  # The fourth can be the last task of a claim of several.
 
 
+@pytest.mark.slow
 def test_4_40_hooks_that_appear_during_a_slow_task_all_run_after_it(exports, clock):
     order = []
 
@@ -208,6 +213,7 @@ def test_4_40_hooks_that_appear_during_a_slow_task_all_run_after_it(exports, clo
     assert "".join(order) == "thhhhtt"
 
 
+@pytest.mark.slow
 def test_4_40_quick_hooks_do_not_wait_for_one_slow_task_each(exports, clock):
     order = []
     build = exports.app.task(lambda: order.append("t") or clock.advance(20), name="build")
@@ -219,6 +225,7 @@ def test_4_40_quick_hooks_do_not_wait_for_one_slow_task_each(exports, clock):
     assert "".join(order) == "hthhhhhthht"
 
 
+@pytest.mark.slow
 def test_4_40_an_alert_that_fails_does_not_alert_forever(exports):
     exports.app.on_abandoned(lambda _: exports.export.send("bad"))
     exports.send("bad")

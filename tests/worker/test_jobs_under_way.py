@@ -68,6 +68,7 @@ def test_4_45_the_overview_has_the_ten_oldest_jobs(queue, clock):
     assert not queue.overview().has_more_jobs
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("clock", [None])
 def test_4_45_status_shows_a_jobs_tenant_and_that_there_are_more(queue, command):
@@ -232,6 +233,7 @@ def test_4_41_a_huge_result_of_a_batch_fails_only_its_task(queue):
     assert "at most 1000000 values" in queue.task(task_ids[1]).reason
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_6_a_huge_field_that_a_model_leaves_out_does_not_count(queue):
     @pydantic.dataclasses.dataclass

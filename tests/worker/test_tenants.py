@@ -234,7 +234,7 @@ def taking(value, **options):
 @pytest.mark.parametrize("value", [{"a": 1, "b": 2}, {"a", "b"}, frozenset("ab"), [{"a": 1}], Search({}), Token()])
 def test_4_47_a_template_refuses_a_text_that_depends_on_order_or_on_the_process(option, value):
     export = taking(value, **{option: "export:{what}"})
-    with pytest.raises(InvalidEnvelope, match=f"argument what depends on.* {option}=lambda what") as raised:
+    with pytest.raises(InvalidEnvelope, match=rf"argument what depends on.* {option}= from.* sorted\(what\)") as raised:
         export.message(value)
     assert raised.value.field == option
 

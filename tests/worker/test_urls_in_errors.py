@@ -26,6 +26,7 @@ def explain_after(open_queue):
     return explain
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize(
     ("message", "own", "wrapped"),

@@ -17,7 +17,6 @@ from tests.http.conftest import api  # noqa: F401 - fixtures
 from tests.plugins.commands import on_sqlite
 
 
-
 @pytest.fixture
 def queue(open_queue):
     return open_queue(principal="shop", backoff=Settings().backoff)
@@ -80,6 +79,7 @@ def failing_app(kind, seen):
     return app
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["handler", "function"])
 @pytest.mark.parametrize(("options", "attempts"), [({}, 10), ({"key": "a"}, 10), ({"max_attempts": 3}, 3)])
 def test_4_19_a_worker_extends_a_plain_message_and_its_identity_stays(queue, kind, options, attempts):
@@ -101,6 +101,7 @@ def test_4_19_a_scheduled_task_keeps_three(queue, clock, kind):
     assert (task.state, task.attempts, seen[-1].is_last_attempt) == ("failed", 3, True)
 
 
+@pytest.mark.slow
 def test_4_19_a_loop_of_your_own_and_a_program_keep_three(queue, clock, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     by_loop, by_program = (queue.send(name, {}).task_id for name in ("loop", "default"))
@@ -125,6 +126,7 @@ def test_4_19_a_plain_message_that_succeeds_costs_no_further_statement(queue):
     assert count_statements() == count_statements(max_attempts=3) > 0
 
 
+@pytest.mark.slow
 def test_4_19_a_worker_with_a_token_extends_a_plain_message(queue, remote, clock):
     worker = remote("worker", works_on=["default"])
     task_id = queue.send("default", {}, key="k").task_id
@@ -167,6 +169,7 @@ def test_2_11_the_identity_keeps_three(queue, mail):
     assert queue.send(dataclasses.replace(message, max_attempts=3)).duplicate
 
 
+@pytest.mark.slow
 def test_4_19_run_request_runs_all_ten_and_a_hook_gets_as_many(queue, app, mail):
     mail.on_abandoned(lambda task: None)
     task = run_request(queue, app, queue.send(mail.message()).task_id)
@@ -175,6 +178,7 @@ def test_4_19_run_request_runs_all_ten_and_a_hook_gets_as_many(queue, app, mail)
     assert [hook.max_attempts for hook in sent(queue, "default.abandoned")] == [10]
 
 
+@pytest.mark.slow
 def test_4_19_a_service_extends_the_attempts_too(queue, remote, app, mail, caplog):
     sender = remote("shop", sends_to=["default"])
     message = mail.using(message_id="m").message()
@@ -192,6 +196,7 @@ def test_4_19_a_service_extends_the_attempts_too(queue, remote, app, mail, caplo
     assert short_id(task_id) in caplog.text.partition("Left open")[2]
 
 
+@pytest.mark.slow
 def test_4_19_a_drain_waits_for_three_default_attempts_and_for_all_named_ones(queue, app, mail, caplog):
     left = queue.send(mail.message()).task_id
     for _ in range(2):  # A later drain does not wait either.
@@ -247,6 +252,7 @@ def test_4_19_two_drains_that_lack_the_code_do_not_keep_each_other_waiting(queue
     assert [queue.runtime.left_by_drain(["default"], owner) for owner in ("first", "second")] == [[task_id]] * 2
 
 
+@pytest.mark.slow
 def test_4_19_a_worker_extends_nothing_through_the_last_releases_service(queue, remote, clock):
     """That service could not spare the tasks of schedules."""
     worker = remote("worker", works_on=["default"])

@@ -189,6 +189,7 @@ def test_10_1_what_the_server_asks_to_repeat(queue, refuse, state, times, error,
     assert (count(), queue.counts().received) == (tries, error is None)
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("state", ["53100", "58030"])
 def test_10_1_a_disk_that_fails_during_commit(queue, refuse, state):

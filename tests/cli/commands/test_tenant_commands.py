@@ -26,6 +26,7 @@ def paused(queue):
     return status.paused, [pause.tenant for pause in status.limit.paused_tenants]
 
 
+@pytest.mark.slow
 def test_17_12_the_printed_command_unpauses_the_tenant(queue, command):
     assert "To resume: recovery unpause sync --tenant b" in command.run("pause", "sync", "--tenant", "b").out
     command.run("pause", "sync", "--tenant", HOSTILE, "--as", "ada", "--why", "revoked key")

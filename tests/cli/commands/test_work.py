@@ -148,6 +148,7 @@ def test_a_task_that_is_cancelled_meanwhile(command):
     assert stored(command, task).state == "cancelled"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "function"),
     [(signal.SIGINT, "waits"), (signal.SIGTERM, "waits_in_a_callback"), (signal.SIGTERM, "swallows_the_signal")],

@@ -71,6 +71,7 @@ REFUSED: dict[str, list[Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", REFUSED)
 def test_2_1_and_2_8_refused_fields(queue, unchanged, field):
     """A field that breaks its rule raises InvalidEnvelope, which names the field, and nothing is stored."""
@@ -449,6 +450,7 @@ def test_2_14_receive_batch_of_a_generator_that_fails(queue):
     assert (len(caught.value.acks), caught.value.index, type(caught.value.cause)) == (1, 1, OSError)
 
 
+@pytest.mark.slow
 @also_async
 def test_2_14_receive_all_stores_all_or_none(queue, unchanged):
     """One bad message anywhere, and nothing of the batch is stored."""

@@ -126,6 +126,7 @@ EVENTS = {
 methods = pytest.mark.parametrize("method", METHODS)
 
 
+@pytest.mark.slow
 @methods
 @pytest.mark.parametrize("event", EVENTS)
 def test_7_7_an_invalid_delivery_changes_nothing(queue, clock, delivering, unchanged, method, event):

@@ -25,6 +25,7 @@ def states_after(request, open_queue):
     return send
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(("function", "tenant"), [("charge", "a"), (None, "a"), ("index", "b")])
 def test_12_14_other_work_with_the_key_stays(states_after, mode, function, tenant):

@@ -179,6 +179,7 @@ def test_17_5_keys_take_turns(queue, clock):
     assert "".join(order) == "ababaa"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "held"), [(30, 30), (None, 60), (float("inf"), 3_600)])
 def test_17_6_a_handler_holds_its_queue_for_everybody(queue, clock, way, seconds, held):
     @way.task()

@@ -213,6 +213,7 @@ def test_17_12_without_a_tenant_or_the_limit_only_the_task_waits(queue, caplog):
     assert (run_one_by_one(queue), caplog.text.count("whole_tenant=True delays only its own task")) == ("a", 1)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_17_12_a_role_that_cannot_read_the_pauses_goes_on_without_them(queue, plain_engine, caplog):
     role = f"worker_{uuid.uuid4().hex}"
@@ -302,6 +303,7 @@ def test_17_12_a_paused_backlog_is_neither_forecast_nor_falling_behind(queue, cl
     assert ([concern.kind for concern in overview.attention], overview.backlogs) == (["tenant_paused"], ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flood", [0, 2_000])
 def test_17_12_a_paused_flood_does_not_change_what_is_said_of_the_others(queue, clock, flood):
     queue.pause("default", tenant="z")
@@ -318,6 +320,7 @@ def test_17_12_a_paused_flood_does_not_change_what_is_said_of_the_others(queue, 
     assert [(each.count, each.seconds) for each in overview.backlogs] == [(240, pytest.approx(2_400, rel=0.25))]
 
 
+@pytest.mark.slow
 def test_17_12_tasks_behind_keys_count_for_their_tenant(queue, clock):
     """The paused tenant's are reported with its pause, and do not hide the other's."""
     queue.pause("default", tenant="a")

@@ -279,6 +279,7 @@ def test_17_8_a_tenants_limit_is_named_as_the_reason(queue, clock):
     assert queue.queues()[0].limit.reason is None  # A higher limit would only take slots from the other tenant.
 
 
+@pytest.mark.slow
 def test_17_8_a_flood_is_forecast_by_its_own_tenants_starts(queue, clock):
     """The flood starts 24 tasks a minute, and small tenants ten times as many."""
     send(queue, "a" * 300, expires_in=400, reply_to=None)
@@ -297,6 +298,7 @@ def test_17_8_a_flood_is_forecast_by_its_own_tenants_starts(queue, clock):
     assert overview.backlogs[0].seconds == pytest.approx(625, rel=0.2)
 
 
+@pytest.mark.slow
 def test_17_8_the_forecast_holds_between_two_tasks_of_a_capped_tenant(queue, clock):
     send(queue, "a" * 300, reply_to=None)
     for _ in range(24):
@@ -310,6 +312,7 @@ def test_17_8_the_forecast_holds_between_two_tasks_of_a_capped_tenant(queue, clo
     assert between.queues[0].limit.reason == "their tenants are limited to 2 at a time"
 
 
+@pytest.mark.slow
 def test_17_8_several_floods_that_have_time_enough_need_no_attention(queue, clock):
     for tenant in "abc":
         send(queue, tenant * 150, expires_in=450, reply_to=None)
@@ -322,6 +325,7 @@ def test_17_8_several_floods_that_have_time_enough_need_no_attention(queue, cloc
     assert queue.overview().attention == ()
 
 
+@pytest.mark.slow
 def test_17_8_a_tenants_backlog_gets_no_advice_to_add_workers(queue, clock):
     for _ in range(10):
         send(queue, "a" * 20)
@@ -362,6 +366,7 @@ def next_in_model(tasks, last_tenants, limit, paused_until, now):
     return min(ready, key=order, default=None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, *new_seeds(30)])
 def test_17_10_the_order_of_claims_matches_a_model(open_queue, clock, seed):
     chance = random.Random(seed)

@@ -136,6 +136,7 @@ def test_3_3_order(queue, clock):
     assert task_ids(queue.claim_batch("w", 99, queues[::-1])) == expected[6:]
 
 
+@pytest.mark.slow
 def test_3_3_all_priorities(queue):
     """Ten priorities, from 9 down to 0; what is not claimable yet stands in nobody's way."""
     sent = {priority: send(queue, f"m-{priority}", priority=priority) for priority in (3, 0, 9, 7, 1, 4, 8, 2, 6, 5)}
@@ -200,6 +201,7 @@ def test_3_6_claim_works_while_an_update_fails(queue, clock, refuse):
     assert queue.task(damaged).state == "pending"
 
 
+@pytest.mark.slow
 @also_async
 def test_3_6_reconcile(queue, clock, refuse):
     """`reconcile` updates every overdue task and reply by itself, and names those that fail."""

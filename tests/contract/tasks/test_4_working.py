@@ -45,6 +45,7 @@ FORGERIES: list[dict[str, Any]] = [
 methods = pytest.mark.parametrize("method", METHODS)
 
 
+@pytest.mark.slow
 @methods
 @pytest.mark.parametrize("event", EVENTS)
 def test_4_1_an_invalid_claim_changes_nothing(queue, clock, claimed, unchanged, method, event):

@@ -90,6 +90,7 @@ def test_5_16_it_spares_the_callers_workflow_and_ends_the_calls_of_others(open_q
     assert states(queue) == ["cancelled", "done", "cancelled", "done"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("operates", "state"), [(False, "done"), (True, "cancelled")])
 def test_5_16_a_worker_with_a_token_spares_its_own_task(queue, api, monkeypatch, operates, state):  # noqa: F811
     """Only an operator cancels the tasks of other senders."""

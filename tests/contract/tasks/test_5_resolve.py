@@ -136,6 +136,7 @@ def test_11_8_a_retry_warns_of_the_only_attempt_of_the_task_itself(queue):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("from_start", [False, True])
 @pytest.mark.parametrize("history", ["cancelled", "call cancelled", "nameless", "begun"])
 def test_6_15_what_only_an_operator_retries(queue, open_queue, unchanged, history, from_start):

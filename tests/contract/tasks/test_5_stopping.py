@@ -314,6 +314,7 @@ def workflow_with_claimed_call(queue, **options):
     return workflow.task_id, queue.claim("w", ["renders"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chain", [False, True])
 @pytest.mark.parametrize("end", ["release", "expiry", "released before"])
 def test_5_15_a_workflow_keeps_its_key_until_its_calls_have_stopped(open_queue, clock, end, chain):
@@ -337,6 +338,7 @@ def test_5_15_a_workflow_keeps_its_key_until_its_calls_have_stopped(open_queue, 
     assert queue.task(successor.task_id).state == "pending"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True])
 def test_5_15_a_task_that_does_not_stop_within_a_lease_needs_attention(open_queue, clock, is_call):
     queue = open_queue(principal="shop")

@@ -140,6 +140,7 @@ def test_11_31_a_yes_expires_before_an_attempt_and_asking_gives_no_attempt_back(
     assert [claim.attempt for claim in publisher.claims] == [1, 2, 3] and queue.task(task_id).attempts == 3
 
 
+@pytest.mark.slow
 def test_11_31_a_yes_is_checked_after_each_wait_and_steps_survive_switching(queue, publisher, clock):
     effects = []
 
@@ -217,6 +218,7 @@ def test_11_32_the_retry_of_a_request_asks_again_for_its_call(queue, publisher):
     assert [outcome.state for outcome in run_claimable(queue, app)] == ["failed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_blocked", [False, True])
 def test_11_32_the_calls_of_a_retry_wait_for_its_yes(queue, publisher, is_blocked):
     """A retry sends the unfinished calls of its steps without any worker."""
@@ -395,6 +397,7 @@ def test_11_34_a_worker_that_could_not_ask_does_not_start(open_queue, principal,
         Publisher(queue).run(**{"approval": None, **options})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
 @pytest.mark.parametrize("publisher", ["token"], indirect=True)
 def test_11_34_a_token_must_send_to_the_person(queue, publisher, monkeypatch):

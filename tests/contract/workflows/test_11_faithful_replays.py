@@ -38,6 +38,7 @@ def test_11_2_a_list_has_the_safe_remedy_and_only_show_has_the_other(queue):
     assert (run_to_end(queue, release("Welcome"), task_id).state, mails) == ("done", [{"subject": "Welcome"}])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ships", [True, False], ids=["ships", "returns"])
 @pytest.mark.parametrize("kind", ["once", "call"])
 @pytest.mark.parametrize("is_named", [True, False], ids=["named", "unnamed"])
@@ -115,6 +116,7 @@ def charge_in_helper(task, charge, order):
     return task.once(lambda: charge(order))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["name", "once"])
 @pytest.mark.parametrize("form", ["argument", "closure", "default", "helper", "inner function"])
 def test_11_25_one_order_never_gets_the_result_of_another(queue, form, remedy):
@@ -200,6 +202,7 @@ def reprice(order, cart):
     del order["coupon"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_11_37_a_replay_and_a_retry_restore_changes_to_dicts_and_lists(queue, is_async):
     seen = []
@@ -283,6 +286,7 @@ def test_11_37_changes_are_not_restored_into_other_content(queue):
     assert "has other content now" in run_to_end(queue, app_of(request=handler)).reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["wait", "error"])
 def test_11_37_a_changed_object_fails_until_the_code_is_mended(queue, end):
     effects = []
@@ -313,6 +317,7 @@ def test_11_37_a_changed_object_fails_until_the_code_is_mended(queue, end):
     assert effects == ["before", "discount", "after", "discount", {"cents": 15}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True], ids=["request", "call"])
 @pytest.mark.parametrize("difference", ["closure", "changed dict", "changed object"])
 def test_11_8_keep_steps_goes_on_after_a_harmless_difference(queue, difference, is_call):

@@ -107,6 +107,7 @@ def test_11_22_what_may_not_change_under_a_name(queue, before, after, words):
     assert "'x'" in task.reason
 
 
+@pytest.mark.slow
 def test_11_23_a_named_call_keeps_its_key_until_it_is_taken_from_the_start(queue):
     """Wherever it stands, and whichever task of the request first reaches it."""
     bank, first_steps = Bank("ann"), []
@@ -149,6 +150,7 @@ def test_11_23_after_a_restore_a_call_has_its_id_and_a_question_a_new_one(open_q
     assert new_question != question
 
 
+@pytest.mark.slow
 def test_11_24_names_can_be_added_and_taken_away_again(queue):
     """After the deploy with names, the next one may change the steps."""
     effects = []
@@ -206,6 +208,7 @@ def test_11_25_a_fan_out_whose_list_has_become_empty_needs_attention(queue, capl
     assert "step 1: the handler returned without reaching it; if a query chooses the steps" in caplog.text
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_25_a_renamed_step_is_predicted_and_needs_attention(queue, command, monkeypatch):
     def named(name):

@@ -65,6 +65,7 @@ def run_to_end(queue, app, task_id=None, **options):
     return run_request(queue, app, task_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["plain", "coroutine", "thread", "token"])
 def test_11_40_each_replay_raises_a_caught_error_again(queue, api, way):  # noqa: F811
     card, seen = Card(DeclinedError(51)), []
@@ -112,6 +113,7 @@ def test_11_40_any_other_error_bypasses_except_even_in_the_last_attempt(queue, m
     assert "permanent=" in str(queue.explain(task.task_id))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_cleanup", [False, True])
 @pytest.mark.parametrize("ending", ["raise", "from", "permanent"])
 def test_11_40_a_retry_repeats_the_step_whose_error_has_ended_the_request(queue, ending, has_cleanup):
@@ -141,6 +143,7 @@ def test_11_40_a_retry_repeats_the_step_whose_error_has_ended_the_request(queue,
     assert (results, card.effects) == ([None, "paid"], ["reserve", *["release"] * has_cleanup])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_named", [False, True])
 def test_11_40_a_retry_repeats_each_failed_step_of_a_loop_and_takes_none_for_another(queue, is_named):
     card = Card(DeclinedError(51), DeclinedError(52), DeclinedError(53))
@@ -265,6 +268,7 @@ def raises_http_error():
     raise HttpError from KeyError("sku")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "read", "wanted"),
     [

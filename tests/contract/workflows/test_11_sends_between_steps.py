@@ -36,6 +36,7 @@ def mails(queue):
     return [task.payload["text"] for task in sent(queue, "mail")]
 
 
+@pytest.mark.slow
 def test_11_39_equal_sends_count_by_their_place_and_their_request(queue):
     acks = set()
 
@@ -109,6 +110,7 @@ def test_11_39_a_coroutine_and_a_child_count_too(queue):
     assert mails(queue) == ["awaited", "child"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_token", [False, True])
 def test_11_39_only_a_retry_from_the_start_sends_anew(queue, api, clock, has_token):  # noqa: F811
     def handler(task, mail):
@@ -127,6 +129,7 @@ def test_11_39_only_a_retry_from_the_start_sends_anew(queue, api, clock, has_tok
             queue.retry(task_id, from_start=from_start)
 
 
+@pytest.mark.slow
 def test_11_39_a_retry_may_give_the_step_before_another_number(queue):
     bank = Bank("ann")
 

@@ -79,6 +79,7 @@ def ending(queue, make, step=lambda value: None):
     return run_to_end(queue, app_of(request=handler))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "name"),
     [
@@ -112,6 +113,7 @@ def test_11_25_the_error_names_the_input_that_differs(queue, make, name):
     assert all(remedy in reason for remedy in ("SecretStr", "field(compare=False)", "named step"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [
@@ -210,6 +212,7 @@ def test_11_37_a_replay_restores_changes_to_dataclasses_and_models(queue):
     assert replayed.subject.model_dump(exclude_unset=True) == {"cents": Decimal("1.50"), "inner": {"title": "new"}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "step"),
     [
@@ -238,6 +241,7 @@ def test_11_37_a_client_and_a_cached_property_may_change(queue, make, step):
     assert ending(queue, lambda _: make(), step).state == "done"
 
 
+@pytest.mark.slow
 def test_11_37_a_client_that_the_handler_has_captured_may_change(queue):
     client = Plain()
 
@@ -248,6 +252,7 @@ def test_11_37_a_client_that_the_handler_has_captured_may_change(queue):
     assert run_to_end(queue, app_of(request=handler)).state == "done"
 
 
+@pytest.mark.slow
 def test_11_37_a_step_with_lost_changes_keeps_the_keys_of_its_result(queue):
     def handler(_, task):
         result = task.once(lambda client: {7: client.log_in()}, Plain())

@@ -73,6 +73,7 @@ def firm(request, queue, database_url, clock, monkeypatch):
         yield Firm("token", remote)
 
 
+@pytest.mark.slow
 @in_each_way
 @pytest.mark.parametrize(("kind", "bug_count"), [("call", 100), ("once", 1)])
 def test_11_21_going_on_without_a_cleanup_needs_attention(queue, firm, kind, bug_count):
@@ -122,6 +123,7 @@ def test_11_21_a_step_for_an_exception_that_was_overcome_is_no_cleanup(queue):
     assert queue.retry(task.task_id).warnings == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", ["except", "finally"])
 def test_11_21_a_forgotten_cleanup_needs_attention_unless_it_is_taken_anew(queue, block):
     bank = Bank("ship")
@@ -142,6 +144,7 @@ def test_11_21_a_forgotten_cleanup_needs_attention_unless_it_is_taken_anew(queue
     assert attention(queue) == ({"steps_differ": 1} if block == "except" else {})
 
 
+@pytest.mark.slow
 @in_each_way
 def test_11_5_an_error_from_a_failed_call_counts_as_that_failure(queue, firm):
     """Its cleanup is kept, so the customer gets one apology."""
@@ -272,6 +275,7 @@ def test_11_25_steps_that_may_be_mixed_up_need_attention(queue, take, is_reverse
     assert (remark or "") in str(queue.explain(task.task_id))
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_25_a_hash_of_0_2_0_is_compared_as_before(queue, database_url):
     """It has left the row out, so that one step is fine, and a second one is in doubt."""
@@ -290,6 +294,7 @@ def test_11_25_a_hash_of_0_2_0_is_compared_as_before(queue, database_url):
         assert attention(queue) == ({"steps_differ": 1} if payload else {})
 
 
+@pytest.mark.slow
 @in_each_way
 def test_16_4_a_spent_budget_fails_the_task_before_its_next_once(queue, firm):
     bill = []
@@ -510,6 +515,7 @@ def test_11_27_doctor_never_runs_the_code_after_the_last_step(queue):
             assert (handler.__name__, prediction.outcome, paid) == (handler.__name__, "cannot tell", [])
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_27_doctor_finds_the_steps_of_helpers(queue):
     def in_an_object(payload, task):
@@ -565,6 +571,7 @@ def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue):
     assert (prediction.task.task_id, prediction.outcome, dry.fence) == (request, "cannot tell", 0)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_27_doctor_checks_a_named_wait(queue):
     event = "paid"

@@ -190,6 +190,7 @@ def test_11_7_a_sleep_keeps_its_time(queue, clock):
     assert run_request(queue, app_of(request=sleeper), queue.retry(task_id).task_id).result == 4_600
 
 
+@pytest.mark.slow
 def test_11_8_a_retry_repeats_no_finished_part(queue):
     """Also of a call's own calls."""
     firm = Firm()
@@ -215,6 +216,7 @@ def test_11_8_a_retry_asks_again(queue, clock):
     assert (question.caller, question.deadline) == (retry_id, clock.now + 60)
 
 
+@pytest.mark.slow
 def test_11_8_a_purged_call_needs_a_retry_from_the_start(queue, clock, engine):
     def stop(count):
         raise InterruptedError

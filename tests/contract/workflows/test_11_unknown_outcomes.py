@@ -42,6 +42,7 @@ def killed(queue, clock):
     queue.claim("next", ["code"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "is_unknown"),
     [
@@ -84,6 +85,7 @@ def declines(how):
         raise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "how", ["from None", "from error", "while handling", "permanent=", "unstorable result", "invalid arguments"]
 )
@@ -123,6 +125,7 @@ def test_11_36_a_call_that_may_be_repeated_needs_no_attention(shop, clock):
     assert (shop.tasks(queue="code")[0].state, unknown(shop)) == ("failed", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["retry", "result", "close", "dismiss", "wait"])
 def test_11_36_what_settles_the_request_settles_its_call(shop, clock, remedy):
     def fails(_, task):

@@ -114,6 +114,7 @@ def _previous(revision):
     return revision.read_text().partition("Revises: ")[2].split()[0]
 
 
+@pytest.mark.slow
 def test_9_13_sql_creates_the_schema_and_goes_on_outside_of_it(empty_url, tmp_path):
     application = Application(tmp_path, plain_engine(empty_url))
     application.write(f'recovery.alembic_upgrade("{VERSION}", schema="jobs")', CREATE_ORDERS)

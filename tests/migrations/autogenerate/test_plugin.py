@@ -98,6 +98,7 @@ def test_9_13_the_tables_of_a_release_are_hidden(empty_url, release):
     assert changes(empty_url) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"include_name": alembic_filter()}], ids=["alone", "with the filter"])
 def test_9_13_models_that_map_our_tables_change_nothing(database_url, backend, options):
     reflected = sa.MetaData()

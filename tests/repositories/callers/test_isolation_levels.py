@@ -232,6 +232,7 @@ def test_9_31_the_application_can_be_tested_on_its_own_engine(strict_engine):
         assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [40, pytest.param(1_000, marks=pytest.mark.slow)])
 def test_9_31_eight_threads_send_each_id_twice_beside_a_worker(database_url, strict_engine, level, count):
     runs = []

@@ -59,6 +59,7 @@ def at_once(connection, call, *arguments, **options):
     return result
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sa.__version__.startswith("2.0."), reason="SQLAlchemy 2.0 writes other casts")
 def test_9_17_the_functions_match_the_statements(backend):
     """If this fails, read the docstring of tools/stored_functions.py."""
@@ -196,6 +197,7 @@ def test_9_31_a_function_notices_another_isolation_level(queue, connection):
     assert queue.on(connection).send("default", {}).duplicate is False
 
 
+@pytest.mark.slow
 def test_9_17_a_function_uses_the_tables_of_its_schema_and_prefix(queue, database_url, plain_engine):
     recovery.migrate(database_url, schema="jobs", table_prefix="x" * 24)
     recovery.migrate(database_url, schema="public", table_prefix="x" * 24)
@@ -210,6 +212,7 @@ def test_9_17_a_function_uses_the_tables_of_its_schema_and_prefix(queue, databas
         assert other.count_tasks() == 2
 
 
+@pytest.mark.slow
 def test_9_17_a_function_follows_the_search_path_of_a_tenant(queue, database_url, connection):
     recovery.migrate(database_url, schema="tenant")
     connection.exec_driver_sql("SET LOCAL search_path = tenant")
@@ -219,6 +222,7 @@ def test_9_17_a_function_follows_the_search_path_of_a_tenant(queue, database_url
         assert (tenant.count_tasks(), queue.count_tasks()) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "words"), [("tenant", "revision 0031"), ("pg_catalog", "cannot find")])
 def test_9_4_a_search_path_without_current_tables_undoes_only_its_call(queue, database_url, connection, path, words):
     recovery.migrate(database_url, schema="tenant")
@@ -232,6 +236,7 @@ def test_9_4_a_search_path_without_current_tables_undoes_only_its_call(queue, da
     assert queue.count_tasks() == 1
 
 
+@pytest.mark.slow
 def test_9_17_dropping_the_first_tenant_does_not_disturb_the_others(queue, database_url, plain_engine):
     for tenant in ("first", "second"):
         recovery.migrate(database_url, schema=tenant)

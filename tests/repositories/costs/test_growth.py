@@ -453,6 +453,7 @@ def test_8_14_the_overview_grows_no_faster_than_what_it_counts(database_url, clo
         measure.check(costs[1], factor=15)  # Deeper indexes cost a little more for each row.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statistics", ["fresh", *(pytest.param(s, marks=pytest.mark.slow) for s in ("missing", "emptied"))]
 )
@@ -510,6 +511,7 @@ def test_8_2_no_reader_grows_with_the_history(database_url, seconds, statistics)
         measure.check(costs[0], statistics)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [500, pytest.param(10_000, marks=pytest.mark.release(part="soaks"))])
 def test_17_10_a_claim_costs_the_same_however_many_tasks_and_tenants_wait(database_url, clock, size):
     waiting = {

@@ -396,6 +396,7 @@ def test_9_17_a_failed_call_is_rolled_back_although_the_engine_skips_rollbacks_i
     engine.dispose()
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_17_an_interruption_of_a_waiting_send_is_raised_as_it_is(database_url, plain_engine):
     def interrupt(*_):

@@ -112,6 +112,7 @@ def test_4_41_lists_are_joined_in_order_and_each_task_gets_its_part(queue, way):
     assert [(outcome.state, outcome.attempt, outcome.function) for outcome in outcomes] == [("done", 1, "double")] * 5
 
 
+@pytest.mark.slow
 def test_4_41_a_session_commits_the_writes_with_all_results(shop):
     calls = []
     send_each(shop.queue, rewarding(shop, calls), range(250))
@@ -949,6 +950,7 @@ def test_4_46_calls_that_keep_losing_a_task_get_smaller(shop):
     assert (sizes[:4], column(shop.queue, "state").count("done")) == ([16, 15, 7, 3], 13)
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize(
     ("error", "waits"),

@@ -99,6 +99,7 @@ def test_9_30_beside_a_worker_the_log_of_a_quiet_file_is_emptied(app, database_u
         assert in_copy(database_url, tmp_path) == ["done"]
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_30_a_thread_that_ends_after_the_stop_is_in_the_file_too(app, database_url, tmp_path):
     began = threading.Event()

@@ -21,6 +21,7 @@ def pausing_all(billing):
     return billing
 
 
+@pytest.mark.slow
 def test_4_17_a_task_that_is_put_off_keeps_its_error_until_unpause_frees_it(shop, start):
     billing = pausing_all(Billing(shop))
     billing.error = ConnectionError("the mailbox is full")
@@ -153,6 +154,7 @@ def invoice(billing):
     return app
 
 
+@pytest.mark.slow
 def test_4_17_a_workflow_that_passes_a_step_and_waits_breaks_a_run_of_failures(shop, start, caplog):
     billing = Billing(shop)
     for _ in range(6):

@@ -45,6 +45,7 @@ def start(shop, clock, monkeypatch):
         yield start
 
 
+@pytest.mark.slow
 def test_4_17_a_failing_tenant_has_its_own_pause_and_its_own_trials(shop, start, caplog):
     texts = start("a")
     texts.send("a" * 20)
@@ -64,6 +65,7 @@ def test_4_17_a_failing_tenant_has_its_own_pause_and_its_own_trials(shop, start,
     assert texts.count("done", "a") == 14
 
 
+@pytest.mark.slow
 def test_4_17_each_failed_tenant_stays_paused_until_its_own_success(start):
     texts = start("ab")
     texts.send("a" * 10 + "c" + "b" * 10)
@@ -73,6 +75,7 @@ def test_4_17_each_failed_tenant_stays_paused_until_its_own_success(start):
     assert (texts.count("failed", "a"), texts.count("pending", "a"), texts.count("done", "b")) == (6, 4, 5)
 
 
+@pytest.mark.slow
 def test_4_17_any_tenants_success_ends_a_pause_of_retries(start):
     """Otherwise, the retries of one tenant's bad records would run at one a minute, ahead of its good ones."""
     texts = start("a", max_attempts=3)
@@ -95,6 +98,7 @@ def test_4_17_otherwise_the_whole_function_is_paused(start, tenants, options):
     assert texts.count("done") == 0
 
 
+@pytest.mark.slow
 def test_4_17_an_outage_is_recognized_although_each_tenants_tasks_come_together(shop, start):
     tenants = "abcdefghijklmnopqrst"
     texts = start(tenants)
@@ -110,6 +114,7 @@ def test_4_17_an_outage_is_recognized_although_each_tenants_tasks_come_together(
     assert texts.count("done") == 52
 
 
+@pytest.mark.slow
 def test_4_17_an_outage_among_few_tenants_has_one_trial_for_all(start):
     texts = start("abc")
     texts.send("".join(tenant * 20 for tenant in "abc"))

@@ -94,6 +94,7 @@ def test_4_17_in_random_failures_each_attempt_runs_once_and_on_time(shop, clock,
         assert all(10 <= later - earlier <= 10 + TICK_SECONDS for earlier, later in pairwise(times))
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("error", [ConnectionError(), Retry(2)])
 def test_4_17_many_failures_in_a_row_neither_delay_nor_spare_an_attempt(shop, start, error, caplog):
@@ -109,6 +110,7 @@ def test_4_17_many_failures_in_a_row_neither_delay_nor_spare_an_attempt(shop, st
     assert "worker pauses" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["function", "handler"])
 @pytest.mark.parametrize("backoff", [None, 20, Backoff(1, 2, 600, jitter=True)])
 @pytest.mark.parametrize("expires_in", [5, 16, 70, 290])

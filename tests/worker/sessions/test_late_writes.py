@@ -108,6 +108,7 @@ def test_4_33_a_statement_that_needs_a_message_finds_it(shop):
     assert mails(shop.queue) == list("abcd")
 
 
+@pytest.mark.slow
 @plain
 @only_postgresql
 def test_12_2_a_function_does_not_wait_for_its_key_at_all(shop):

@@ -447,6 +447,7 @@ def test_4_25_a_session_on_a_connection_is_committed_by_that_connection(shop):
     assert (shop.queue.task(task_id).state, shop.points()) == ("done", [7])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["send", "repository", "finish"])
 @pytest.mark.parametrize("end", ["close", "nothing", "commit", "rollback"])
 def test_4_25_a_call_on_a_connection_has_to_be_committed(shop, way, call, end):
@@ -553,6 +554,7 @@ def test_4_25_a_connection_that_the_handler_has_not_opened_is_left_to_its_owner(
             assert (queue.task(task_id).state, mails(queue)) == ("done", ["ada"])
 
 
+@pytest.mark.slow
 @plain
 def test_4_25_a_connection_that_is_committed_and_dropped_returns_to_its_pool(shop):
     def send():

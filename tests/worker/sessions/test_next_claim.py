@@ -65,12 +65,14 @@ def work(shop, during=lambda session: None, **options):
     return [outcome.state for outcome in outcomes], claimed_in_session
 
 
+@pytest.mark.slow
 def test_4_26_the_next_task_is_claimed_with_the_commit(shop):
     states, claimed = work(shop)
     assert (states, shop.points()) == (["done"] * COUNT, list(range(COUNT)))
     assert set(range(WARM, COUNT)) <= set(claimed)
 
 
+@pytest.mark.slow
 def test_4_26_a_session_whose_commits_are_not_durable_claims_nothing(shop, backend):
     setting = "PRAGMA synchronous = NORMAL" if backend == "sqlite" else "SET synchronous_commit = off"
 
@@ -93,6 +95,7 @@ def test_9_17_nothing_is_prepared_on_a_connection_with_client_cursors(shop):
     assert counts == [0]
 
 
+@pytest.mark.slow
 def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
     """This is the claim in a savepoint, which a task uses if it has sent a message, for example."""
     monkeypatch.setattr(Savepoints, "write_at_once", lambda *_: None)
@@ -108,6 +111,7 @@ def test_4_26_a_claim_that_fails_costs_no_attempt(shop, monkeypatch):
     assert max(claimed) == WARM
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("error", ["insufficient_privilege", "lock_not_available", "deadlock_detected"])
 def test_4_26_a_claim_that_fails_in_a_stored_function_costs_no_attempt(shop, database_url, error):
@@ -133,6 +137,7 @@ def test_4_26_a_next_task_with_an_unreadable_payload_fails_at_once(shop, payload
     assert shop.queue.task(damaged).reason == PAYLOAD_UNREADABLE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["commit", "after_commit"])
 def test_4_26_the_next_task_runs_once_after_an_error_at_the_commit(shop, event):
     def fail(session):
@@ -152,6 +157,7 @@ def test_4_26_a_cancelled_task_claims_nothing(shop):
     assert {task.attempts for task in sent(shop.queue)} == {1}
 
 
+@pytest.mark.slow
 def test_4_26_a_task_that_a_listener_cancels_does_not_start(shop):
     def cancel_next(_session):
         shop.queue.cancel(sent(shop.queue)[WARM + 1].task_id)
@@ -160,6 +166,7 @@ def test_4_26_a_task_that_a_listener_cancels_does_not_start(shop):
     assert (states, sent(shop.queue)[WARM + 1].attempts) == (["done"] * (COUNT - 1), 0)
 
 
+@pytest.mark.slow
 def test_4_26_a_task_that_an_around_hook_cancels_does_not_start(shop):
     is_due = threading.Event()
 
@@ -173,6 +180,7 @@ def test_4_26_a_task_that_an_around_hook_cancels_does_not_start(shop):
     assert work(shop, lambda _: is_due.set())[0] == ["done"] * (COUNT - 1)
 
 
+@pytest.mark.slow
 def test_4_26_a_stop_releases_the_next_task(shop):
     states, claimed = work(
         shop, lambda session: sa.event.listen(session.connection(), "commit", lambda _: shop.worker.stop())

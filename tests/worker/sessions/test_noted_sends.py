@@ -88,6 +88,7 @@ def test_4_33_an_id_that_is_taken_later_fails_the_attempt_only_if_that_matters(s
     assert mails(shop.queue) == [other]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 @plain
 def test_4_33_only_one_of_several_functions_is_told_that_a_message_is_new(shop, database_url, is_async):
@@ -128,6 +129,7 @@ def test_4_33_a_lost_parent_is_refused_at_once(shop):
     assert (refusals, mails(shop.queue)) == (["the task is cancelled"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [False, True])
 @pytest.mark.parametrize("failure", ["exception", "flush", "flush at the end"])
 def test_4_33_a_savepoint_drops_only_its_own_messages(shop, failure, is_written):

@@ -200,6 +200,7 @@ def test_4_33_a_job_that_outlives_its_attempt_sends_like_any_thread(shop, fails)
     assert mails(shop.queue) == ["ada", "bob"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["added", "flushed", "text", "connection"])
 @pytest.mark.parametrize("send", ["plain", "caught", "on the helper's", "after the commit"])
 def test_4_33_a_send_beside_another_sessions_changes_says_which_transaction_it_means(shop, change, send):

@@ -546,6 +546,7 @@ def test_4_49_a_task_that_is_cancelled_during_its_rerun_commits_nothing(bank):
     assert (bank.run(reward.message()).state, stored(bank)[0], len(bank.runs)) == ("cancelled", 5, 2)
 
 
+@pytest.mark.slow
 @plain
 @only_postgresql
 @pytest.mark.parametrize("earlier", ["insert", "update of nothing", "undone update", "update", "delete"])

@@ -125,6 +125,7 @@ def test_9_17_a_busy_session_adds_one_round_trip_to_its_transaction(queue, app, 
     assert min(later - earlier for earlier, later in itertools.pairwise(totals)) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
 @pytest.mark.parametrize("has_expired", [False, True], ids=["short path", "declined"])
 @pytest.mark.parametrize("digits", [0, 3], ids=["statement", "stored function"])

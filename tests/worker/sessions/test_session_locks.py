@@ -81,6 +81,7 @@ def test_12_2_a_function_commits_although_a_request_has_its_key(shop, request_se
     assert sent(shop.queue)[1].state == "pending"
 
 
+@pytest.mark.slow
 @plain
 def test_12_2_a_key_that_stays_locked_is_passed_on_when_it_is_free(shop, request_session):
     def request():
@@ -96,6 +97,7 @@ def test_12_2_a_key_that_stays_locked_is_passed_on_when_it_is_free(shop, request
     wait_for(lambda: sent(shop.queue)[1].state == "pending")
 
 
+@pytest.mark.slow
 @coroutines
 def test_4_33_gathered_sends_with_keys_are_each_written_once(shop):
     mail = mail_of(shop.app)
@@ -116,6 +118,7 @@ def test_4_33_gathered_sends_with_keys_are_each_written_once(shop):
     assert sorted(int(task.key) for task in shop.queue.tasks(queue="mail", state="pending")) == list(range(20))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["at the commit", "flush", "update", "for update"])
 def test_4_33_a_function_locks_a_key_before_a_row_that_it_changes_later(shop, request_session, change):
     mail = mail_of(shop.app).using(key="7")
@@ -144,6 +147,7 @@ def test_4_33_a_function_locks_a_key_before_a_row_that_it_changes_later(shop, re
     assert [each.payload["to"] for each in sent(shop.queue, "mail")] == ["first", "second"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["DELETE FROM points WHERE id = 8", "SELECT pg_advisory_xact_lock(8)"])
 def test_4_33_a_key_that_a_savepoint_has_freed_is_locked_again(shop, open_queue, statement):
     mail = mail_of(shop.app).using(key="7")
@@ -162,6 +166,7 @@ def test_4_33_a_key_that_a_savepoint_has_freed_is_locked_again(shop, open_queue,
     assert run(shop, confirm.message())[0].state == "done"
 
 
+@pytest.mark.slow
 @plain
 def test_4_33_a_function_and_a_request_may_send_to_two_keys_in_the_same_order(shop, request_session):
     mail = mail_of(shop.app)
@@ -184,6 +189,7 @@ def test_4_33_a_function_and_a_request_may_send_to_two_keys_in_the_same_order(sh
     assert (task.state, len(sent(shop.queue, "mail"))) == ("done", 4)
 
 
+@pytest.mark.slow
 @plain
 def test_4_26_a_claim_that_is_resumed_during_the_commit_is_not_lost(shop, request_session, clock, monkeypatch):
     """The session finds its task locked, and reads it. A renewal then gives the claim a higher fence than that."""

@@ -189,6 +189,7 @@ def test_4_26_a_transaction_at_another_isolation_level_is_not_committed(shop):
     assert shop.points() == []
 
 
+@pytest.mark.slow
 def test_4_26_a_function_without_statements_is_atomic_too(shop):
     """From the third task on, the worker's statements bypass SQLAlchemy, and no statement has begun the transaction."""
 
@@ -220,6 +221,7 @@ def test_4_26_a_refused_commit_fails_the_attempt(shop):
     assert (shop.run(twice.message()).state, shop.points(), shop.failures) == ("failed", [], [("IntegrityError", True)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reaction", ["raises", "returns", "retries"])
 def test_4_26_a_function_must_not_commit(shop, reaction):
     @shop.task()
@@ -395,6 +397,7 @@ def test_4_25_a_send_that_nobody_commits_fails_its_task(shop, way, commits):
     assert bool(sent(shop.queue, "mail")) == commits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["added", "modified", "raw"])
 def test_4_26_a_close_that_discards_changes_fails_the_task(shop, change):
     with shop.engine.begin() as connection:
@@ -415,6 +418,7 @@ def test_4_26_a_close_that_discards_changes_fails_the_task(shop, change):
     assert "Remove close()" in task.reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [None, "add", "merge", "bulk_save_objects"])
 def test_4_26_a_close_without_changes_frees_the_connection_and_keeps_the_objects(shop, method):
     with shop.engine.begin() as connection:

@@ -143,6 +143,7 @@ def test_11_35_a_wait_repeats_no_model_call_and_no_tool(shop, ai, way):
     assert ai.events == ["support 0", "mail", "support 1", "support 2", "mail", "support 3"]
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_several_runs_and_an_agent_inside_a_tool_are_paid_once(shop, ai):
     agent = with_tools(ai, ai.agent(("delegate", {}), ("approve", {})))
@@ -286,6 +287,7 @@ def test_11_35_a_prompt_that_changes_in_a_replay_fails_the_task(shop, ai):
     assert ("with task.once" in finished(shop, handler).reason, len(ai.events)) == (True, 1)
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_a_fallback_answers_but_a_retry_loop_never_sees_an_error_of_the_api(shop, ai):
     from pydantic_ai.capabilities import ModelFallback
@@ -328,6 +330,7 @@ def test_11_35_a_handler_that_hands_over_after_unusable_output_does_so_in_the_re
     assert (finished(shop, handler).result, len(ai.events), shop.overview().attention) == ("yes", 2, ())
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_a_turn_whose_tool_has_succeeded_is_not_taken_again(shop, ai):
     from pydantic_ai.models.function import FunctionModel
@@ -364,6 +367,7 @@ def test_11_35_attachments_tell_runs_apart(shop, ai):
     assert (finished(shop, handler).state, totals, len(ai.events)) == ("done", ["1", "2"], 2)
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_after_unusable_output_the_next_attempt_asks_again(shop, ai):
     def parse(text: str) -> int:
@@ -381,6 +385,7 @@ def test_11_35_after_unusable_output_the_next_attempt_asks_again(shop, ai):
     assert (finished(shop, handler).result, len(ai.events), shop.overview().attention) == (7, 4, ())
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_a_plain_helper_counts_and_a_late_toolset_is_refused(shop, ai):
     agent = ai.agent(("delegate", {}))
@@ -539,6 +544,7 @@ def test_11_35_outside_a_task_the_agent_runs_as_usual(ai):
         current_steps()
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_27_doctor_follows_an_agent_but_runs_nothing_after_it(shop, ai):
     agent = with_tools(ai, ai.agent(("approve", {}), ("mail", {}), ("approve", {})))
@@ -920,6 +926,7 @@ def test_11_35_an_output_function_that_a_replay_cannot_skip_fails_until_it_is_me
     assert (task.result, booked, len(ai.events)) == (7, ["room"] * 2, 1)
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_the_messages_of_a_stream_can_pass_through_once(shop, ai):
     async def handler(_, task):
@@ -991,6 +998,7 @@ def test_11_35_a_replay_restores_what_tools_have_changed_in_deps(shop, ai, kind)
     assert (task.result, ai.events.count("add")) == ([[{"page": 0}, {"page": 1}], 2], 2)
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("is_attribute", [False, True])
 def test_11_35_a_retry_repeats_only_the_tool_whose_change_to_deps_was_lost(shop, ai, is_attribute):
@@ -1057,6 +1065,7 @@ def passing(ai, name, given_as):
     }[given_as]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "given_as",
     [
@@ -1082,6 +1091,7 @@ def test_11_35_a_wait_in_a_loop_never_gives_a_run_anothers_output(shop, ai, give
     assert (task.state, len(ai.events)) == ("done", 1)
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("given_as", ["field", "row", "history", "instructions"])
 @pytest.mark.parametrize(
@@ -1106,6 +1116,7 @@ def test_11_35_runs_with_one_prompt_never_swap_their_outputs(shop, ai, given_as,
     assert (task.state, "differs from its stored one" in str(task.reason)) == (state, state == "failed")
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_11_35_a_conversation_goes_on_although_clients_times_and_the_agents_own_instructions_vary(shop, ai, caplog):
     from recovery.integrations.pydantic_ai import Durable

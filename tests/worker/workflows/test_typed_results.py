@@ -135,6 +135,7 @@ def test_11_6_a_result_has_its_annotated_type(queue, way):
     assert got[-1][3].model_fields_set == {"scores"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["once", "call_all"])
 @pytest.mark.parametrize(
     ("kind", "value", "expected"),
