@@ -5,7 +5,8 @@ it by itself, so a crash can repeat it. Their "session" rows run the same functi
 other rows do less work: they send only the one statement, without SQLAlchemy, so their ratios compare handlers as well
 as queues.
 
-The next group has ten slots, and the other queues run ten handlers at once.
+A row of its own has one slot and `prefetch=60`. The next group has ten slots, and the other queues run ten
+handlers at once.
 
 In the last group, the function has `batch=100` and one slot. It sends the UPDATEs of a call with one `executemany`, or
 one by one, and commits them with the results. pgqueuer is tuned for this work: its handlers run concurrently, on a pool
@@ -28,7 +29,7 @@ from dataclasses import replace
 from ..harness.databases import Database, Tables
 from ..harness.measure import Point, Sizes
 from ..peers import queues
-from ..peers.queues import Meter, Row, in_order, measure, with_ratios
+from ..peers.queues import PREFETCH, Meter, Row, in_order, measure, with_ratios
 from ..torture.proxy import relaying
 
 OPENING = "same-handler"
@@ -39,6 +40,9 @@ SINGLE_ROWS = (
     Row("procrastinate", "procrastinate, session", queues.PROCRASTINATE, 1, {"uses_session": True}),
     Row("procrastinate", "procrastinate, async, autocommit", queues.PROCRASTINATE, 1, {"uses_session": False}),
     Row("pgqueuer", "pgqueuer, async, batches of 1", queues.PGQUEUER),
+)
+PREFETCH_ROWS = (
+    Row("prefetch", f"recovery, session=True, prefetch={PREFETCH}", queues.RECOVERY, 2, {"prefetch": PREFETCH}),
 )
 TEN_SLOT_ROWS = (
     Row("ten-slots", "recovery, session=True, 10 slots", queues.RECOVERY, 1, {"slots": 10}),
@@ -75,7 +79,7 @@ BATCH_ROWS = (
         "pgqueuer", "pgqueuer, the same with gathered UPDATEs", queues.PGQUEUER, BATCH_SCALE, TUNED | {"gathers": True}
     ),
 )
-GROUPS = (SINGLE_ROWS, TEN_SLOT_ROWS, BATCH_ROWS)
+GROUPS = (SINGLE_ROWS, PREFETCH_ROWS, TEN_SLOT_ROWS, BATCH_ROWS)
 ROWS = tuple(row for rows in GROUPS for row in rows)
 TIMED_SCALE = 0.5
 COUNTED_SCALE = 0.15

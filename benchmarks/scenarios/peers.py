@@ -23,11 +23,10 @@ from dataclasses import replace
 from ..harness.databases import Database
 from ..harness.measure import Point, Sizes
 from ..peers import queues
-from ..peers.queues import Row, compare, measure
+from ..peers.queues import PREFETCH, Row, compare, measure
 
 RATE = "tasks_processed_per_second"
 HANDLER_MS = 20
-PREFETCH = 60
 
 
 def _recovery(key: str, slots: int, scale: float, handler: str = "coroutine") -> Row:

@@ -24,12 +24,11 @@ from ..harness.databases import Database
 from ..harness.measure import Point, Sizes, say
 from ..peers import queues
 from ..peers.driver import connect_asyncpg
-from ..peers.queues import Row, in_order, measure, with_ratios
+from ..peers.queues import PREFETCH, Row, in_order, measure, with_ratios
 from .example import round_trips
 
 LIBRARIES = {"asyncpg pool": ("asyncpg",), "Session": (), "AsyncSession": ("asyncpg", "greenlet")}
 """The handlers, with the optional libraries that each needs."""
-PREFETCH = 60
 BEST_PGQUEUER = {"batch": 100, "limit": 200}
 OURS = (
     Row("recovery", "recovery", queues.RECOVERY),
