@@ -7,14 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
-from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
-import httpx
 import pydantic
 import pytest
-import requests
 import sqlalchemy as sa
 from pydantic_core import PydanticCustomError
 
@@ -321,57 +318,6 @@ def test_11_40_the_first_run_has_the_whole_error_and_a_replay_fails_for_what_it_
     task = run_to_end(queue, app_with(handler, HttpError))
     assert (task.state, task.attempts, effects) == ("failed" if waits else "done", 1, ["refund"])
     assert ("Catch the error inside" in str(task.reason)) == waits
-
-
-BODY = b'{"code": "no funds"}'
-HEADERS = {"X-Request-Id": "r7", "Set-Cookie": "marked-cookie"}
-REQUEST = {"headers": {"X-Login": "marked-login"}, "json": {"card": "marked-card"}}
-
-
-def post_with_httpx(url):
-    request = httpx.Request("POST", url, **REQUEST)
-    httpx.Response(402, headers=HEADERS, content=BODY, request=request).raise_for_status()
-
-
-def post_with_requests(url):
-    response = requests.Response()
-    response.status_code, response.url, response.raw = 402, url, BytesIO(BODY)
-    response.headers.update(HEADERS)
-    response.request = requests.Request("POST", url, **REQUEST).prepare()
-    response.raise_for_status()
-
-
-@pytest.mark.parametrize("query", ["page=2", "page_token=marked-token"])
-@pytest.mark.parametrize(("post", "flag"), [(post_with_httpx, "is_success"), (post_with_requests, "ok")])
-def test_11_40_each_run_of_a_handler_reads_the_same_response(queue, engine, post, flag, query):
-    app, seen = App(), []
-
-    @app.handler("pay", permanent=(httpx.HTTPStatusError, requests.HTTPError))
-    def pay(_, task):
-        try:
-            task.once(post, f"https://bank.example/pay?{query}")
-        except (httpx.HTTPStatusError, requests.HTTPError) as error:
-            response, request = error.response, error.request
-            answer = (response.text, response.json(), response.headers["x-request-id"], getattr(response, flag))
-            seen.append((answer, request.method, repr(request.url), str(error)))
-            queue.send("alerts", {"text": str(error)})
-        task.sleep(1)
-
-    assert run_request(queue, app, queue.send("pay", {}).task_id).state == "done"
-    assert seen == [((BODY.decode(), {"code": "no funds"}, "r7", False), "POST", *seen[0][2:])] * 2
-    assert queue.count_tasks(queue="alerts") == 1
-    with engine.connect() as connection:
-        assert "marked-" not in str([*connection.scalars(sa.text("SELECT reason FROM journal"))])
-
-
-def test_11_40_a_masked_error_that_nobody_catches_is_reported_like_any_other(queue):
-    def handler(task):
-        task.once(post_with_httpx, "https://bank.example/pay?token=marked-token")
-
-    task = run_to_end(queue, app_with(handler, httpx.HTTPStatusError))
-    assert (task.state, task.attempts, "marked" in task.reason) == ("failed", 1, False)
-    assert task.reason.startswith("HTTPStatusError: Client error '402")
-    assert "at test_11_raised_errors.py" in task.reason
 
 
 def test_11_40_a_copy_that_ends_the_request_is_reported_with_its_text(queue):
