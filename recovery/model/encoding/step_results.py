@@ -98,8 +98,8 @@ def typed_result(text: str, types: Types, function: Callable[..., Any] | None) -
     def mended(path: str, data: Any, part: Any) -> Any:
         if path in values:
             return _decoded(values[path], data)
-        if type(data) is int and type(part) is float:  # As a float, it would be another text in a step's name.
-            return data
+        if type(data) is int and type(part) is float and part == data:
+            return data  # As a float, it would be another text in a step's name.
         keys = types.get("keys", {}).get(path)
         if keys and isinstance(part, dict) and list(part) == list(data):  # Otherwise the annotation has read them.
             part.update(zip(map(decoded_value, keys), [part.pop(key) for key in data], strict=True))

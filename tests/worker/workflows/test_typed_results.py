@@ -64,6 +64,19 @@ class Receipt(BaseModel):
         return at.isoformat(timespec="seconds")
 
 
+class InCents(BaseModel):
+    euros: float
+
+    @field_validator("euros", mode="before")
+    @classmethod
+    def read(cls, cents):
+        return cents / 100
+
+    @field_serializer("euros")
+    def write(self, euros):
+        return round(100 * euros)
+
+
 class Tagged(BaseModel):
     tags: frozenset[str]
 
@@ -146,6 +159,8 @@ def test_11_6_a_result_has_its_annotated_type(queue, way):
         (list[User], [Admin()], [Admin()]),
         (Page[User], Page(items=[Admin()]), Page[User](items=[Admin()])),
         (Doubled, Doubled(cents=1), Doubled(cents=1)),
+        (InCents, InCents(euros=500), InCents(euros=500)),
+        (list[float], [50, 0.5], [50, 0.5]),
         (Report, counted(), counted()),
         (Receipt, Receipt(at=datetime(2030, 1, 2, microsecond=7)), Receipt(at=datetime(2030, 1, 2))),
         ("list[OnlyForTypeCheckers]", [Decimal(1), Line(Decimal(2), MORNING)], [Decimal(1), Line(Decimal(2), MORNING)]),
