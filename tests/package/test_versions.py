@@ -42,7 +42,9 @@ OTHER_EXTRAS = (
 )
 # The oldest extras bring an old Starlette and Flask, whose test clients need an older httpx and Werkzeug.
 HOST_SITES = ["fastapi", "flask-login", "flask-sqlalchemy", "flask-wtf", "httpx<0.27", "werkzeug<3"]
-OLDEST = [*PROJECT["dependencies"], *EXTRAS["postgres"]]
+# The extra `mcp` needs a newer idna, so its oldest release is tested with the other extras.
+IDNA = [name for name in PROJECT["dependencies"] if name.startswith("idna")]
+OLDEST = [name for name in (*PROJECT["dependencies"], *EXTRAS["postgres"]) if name not in IDNA]
 AGENTS = ["pydantic-ai-slim[mcp]", "openai-agents"]
 NEWEST = ("3.14", "18", "all,pydantic-ai", ["flask-sqlalchemy", "freezegun", "gevent", "sqlmodel", *AGENTS])
 TESTS_OF_EXTRAS = {
@@ -69,8 +71,10 @@ COMBINATIONS = {
         "3.11",
         "14",
         "async,postgres,http,metrics,otel,pydantic",
-        [name for extra in ("async", "http", "metrics", "otel", "pydantic") for name in EXTRAS[extra]] + HOST_SITES,
-        (*ASYNC_ENGINES, *OTHER_EXTRAS),
+        [name for extra in ("async", "http", "metrics", "otel", "pydantic") for name in EXTRAS[extra]]
+        + HOST_SITES
+        + IDNA,
+        (*ASYNC_ENGINES, *OTHER_EXTRAS, "tests/integrations/test_outgoing_webhooks.py"),
     ),
     "newest": (*NEWEST, (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/repositories/callers/test_engines.py")),
     # The oldest Typer comes with today's Click, unless an application holds that back too.
