@@ -93,7 +93,7 @@ COMBINATIONS = {
     "newest-extras": ("3.14", "18", ",".join(TESTS_OF_EXTRAS), NEWEST[3], TESTS_OF_EXTRAS.values()),
 }
 TOOLS = ("pytest", "pytest-timeout", "psutil", "hypothesis", "uv")
-TOOLS += ("aiosqlite", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psycopg2-binary")
+TOOLS += ("aiosqlite", "alembic-utils", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psycopg2-binary")
 
 
 def test_every_extra_has_a_test_with_its_newest_library():
