@@ -42,7 +42,7 @@ OTHER_EXTRAS = (
 )
 # The oldest extras bring an old Starlette and Flask, whose test clients need an older httpx and Werkzeug.
 HOST_SITES = ["fastapi", "flask-login", "flask-sqlalchemy", "flask-wtf", "httpx<0.27", "werkzeug<3"]
-# The extra `mcp` needs a newer idna, so its oldest release is tested with the other extras.
+# The extra `mcp` needs a newer idna, so "oldest-extras" tests the oldest idna instead.
 IDNA = [name for name in PROJECT["dependencies"] if name.startswith("idna")]
 OLDEST = [name for name in (*PROJECT["dependencies"], *EXTRAS["postgres"]) if name not in IDNA]
 AGENTS = ["pydantic-ai-slim[mcp]", "openai-agents"]
