@@ -163,8 +163,9 @@ class Company:
             for member in self._members:
                 self._signal(member, signal.SIGKILL)
             self._signal_handlers("*", signal.SIGKILL)
-            for process in [*self._causing.values(), *(member.process for member in self._members if member.started)]:
-                process.join()
+            for process in [*self._causing.values(), *(member.process for member in self._members)]:
+                if process.pid is not None:
+                    process.join()
 
     def _warm_up(self) -> None:
         """Wait until each `recovery work` process has finished a task, so that faults do not only hit its start-up.
