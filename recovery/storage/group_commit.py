@@ -6,13 +6,12 @@ as one batch. Every wait has a timeout, in case the thread that runs the batch i
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Callable, Sequence
-from queue import Empty, SimpleQueue
 from typing import Final, Generic, TypeVar
 
 from recovery.errors import CommitUnknown, RecoveryError, reveals_commit_outcome
+from recovery.storage.alarm import Alarm
 from recovery.storage.forks import notice_fork, reset_after_fork
 
 T = TypeVar("T")
@@ -32,23 +31,14 @@ class _Call(Generic[T, R]):
 
     # If `answers` stays empty, the thread must run the write by itself.
 
-    __slots__ = ("_wake", "answers", "is_over", "item", "may_be_stored")
+    __slots__ = ("alarm", "answers", "is_over", "item", "may_be_stored")
 
     def __init__(self, item: T) -> None:
         self.item = item
         self.answers: list[R] = []
         self.is_over = False
         self.may_be_stored = False
-        self._wake: SimpleQueue[None] = SimpleQueue()  # An Event can break if a signal handler raises in `wait`.
-
-    def wait(self, seconds: float) -> None:
-        """Block until `wake` is called or the timeout expires."""
-        with contextlib.suppress(Empty):
-            self._wake.get(timeout=seconds)
-
-    def wake(self) -> None:
-        """Wake the thread that is blocked in `wait`."""
-        self._wake.put(None)
+        self.alarm = Alarm()
 
 
 class GroupCommit(Generic[T, R]):
@@ -86,11 +76,11 @@ class GroupCommit(Generic[T, R]):
             finally:
                 self._wake_next()
         try:
-            call.wait(WAIT_SECONDS)
+            call.alarm.sleep(WAIT_SECONDS)
             if call in self._waiting:
                 self._run_batch()
             elif not call.is_over:
-                call.wait(TOGETHER_SECONDS)
+                call.alarm.sleep(TOGETHER_SECONDS)
         finally:
             self._forget(call)
         return call.answers[0] if call.answers else self._run_alone(call)
@@ -108,7 +98,7 @@ class GroupCommit(Generic[T, R]):
         with self._lock:
             self._is_busy = bool(self._waiting)
             if self._waiting:
-                self._waiting[0].wake()
+                self._waiting[0].alarm.wake()
 
     def _run_batch(self) -> None:
         calls: list[_Call[T, R]] = []
@@ -127,7 +117,7 @@ class GroupCommit(Generic[T, R]):
             self._wake_next()
             for call in calls:
                 call.is_over = True
-                call.wake()
+                call.alarm.wake()
 
     def _forget(self, call: _Call[T, R]) -> None:
         """Withdraw a write if it is still waiting to join a shared transaction."""

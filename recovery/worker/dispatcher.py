@@ -14,8 +14,8 @@ from recovery.model.messages import Delivery, Dispatched
 from recovery.model.traces import untraced
 from recovery.model.validation import NAMES_MAX, checked_page_url
 from recovery.queue import Queue, database_runtime, delivery
-from recovery.queue.waking import Alarm
 from recovery.repositories.sql.delivery.replies import ABSENT_SECONDS
+from recovery.storage.alarm import Alarm
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, background_thread
 
 PAGE_URL: Final = "http://127.0.0.1:8040"

@@ -30,8 +30,8 @@ from recovery.model.secrets import masked_urls
 from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.queue.queue import pauses
-from recovery.queue.waking import Alarm
 from recovery.short_ids import short_id
+from recovery.storage.alarm import Alarm
 from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0

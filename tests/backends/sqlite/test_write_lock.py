@@ -2,6 +2,7 @@
 
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -52,3 +53,16 @@ def test_9_9_a_writer_polls_when_the_line_is_full(path, monkeypatch):
     write_lock.lock(waiter, path, 10)
     release.join()
     write_lock.unlock(waiter)
+
+
+@pytest.mark.timeout(10)
+def test_9_9_a_writer_gives_up_if_its_time_is_over_before_it_blocks(path, monkeypatch):
+    holder = object()
+    monkeypatch.setattr(write_lock, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=time.sleep))
+    write_lock.lock(holder, path, 0)
+    try:
+        for _ in range(50):
+            with pytest.raises(Busy):
+                write_lock.lock(object(), path, 1e-9)
+    finally:
+        write_lock.unlock(holder)
