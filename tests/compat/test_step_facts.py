@@ -45,6 +45,9 @@ def settle() -> Cart | Refund:
 def start() -> datetime.datetime:
     return datetime.datetime(2030, 1, 2)
 
+def cart_of_shop() -> Cart:
+    return Cart(1)
+
 def ids() -> list[uuid.UUID]:
     return [uuid.UUID(int=1)]
 
@@ -86,6 +89,8 @@ async def flow(payload, task):
                 got = (await task.once(start), await task.named("charge").once(int))[1]
             case "list in a name":
                 got = await task.named(f"charge {await task.once(ids)}").once(int)
+            case "model in a name":
+                got = await task.named(f"charge {await task.once(cart_of_shop)}").once(int)
             case "number in a name":
                 got = await task.named(f"charge {await task.once(total)}").once(os.getpid) != os.getpid()
             case "validator":
@@ -136,10 +141,11 @@ COMMON = ["price", "dict", "deps", "other argument", "other deps"]
 
 
 def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(open_queue, work):
-    cases = [*COMMON, "name", "list in a name", "number in a name", "other name", "validator", "union"]
+    changed_names = ["name", "list in a name", "model in a name"]
+    cases = [*COMMON, *changed_names, "number in a name", "other name", "validator", "union"]
     tasks = outcomes(open_queue(principal="shop"), work, "old", "new", cases)
-    assert "may be step 2 under another name" in tasks.pop("name").reason
-    assert "may be step 2 under another name" in tasks.pop("list in a name").reason
+    for case in changed_names:
+        assert "may be step 2 under another name" in tasks.pop(case).reason
     assert (tasks.pop("number in a name").result, tasks.pop("other name").result) == ("True", "0")
     assert "a validator may change it again" in tasks.pop("validator").reason
     assert "may not show its class" in tasks.pop("union").reason
@@ -151,7 +157,7 @@ def test_11_6_steps_of_the_last_release_get_their_types_and_keep_their_checks(op
 def test_11_6_the_last_release_goes_on_rightly_or_leaves_the_request(open_queue, work):
     queue = open_queue(principal="shop")
     newer = {"dataclass": "15", "keys": "{7: 1}", "keys of a call": "{7: 1}", "name": "0", "name of a wait": "0"}
-    newer["list in a name"] = "0"
+    newer |= {"list in a name": "0", "model in a name": "0"}
     tasks = outcomes(queue, work, "new", "old", [*COMMON, *newer, "other name", "number in a name"])
     assert (tasks["other name"].result, tasks["number in a name"].result) == ("0", "True")
     assert [tasks[case].result for case in COMMON] == ["['9.99', '9.99']", "{'cents': 20}", "1", None, None]
