@@ -199,6 +199,7 @@ def test_5_15_a_task_that_expires_while_it_runs_keeps_its_key_until_it_has_stopp
         clock.advance(step)
         shop.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW)]))
         assert shop.claim("other") is None
+    assert "expired but has not stopped yet" in str(shop.explain(successor))
     if end == "release":
         with pytest.raises(Fenced):
             shop.release(claim)

@@ -61,7 +61,7 @@ class Task(Leased):
     resumable: set[tuple[str | None, int]] = field(default_factory=set)
     """The owner and fence of each claim that can be resumed."""
     stopping_until: float | None = None
-    """The end of the lease of a task that was cancelled while it ran, until it has stopped."""
+    """The end of the lease of a task that was cancelled or expired while it ran, until it has stopped."""
 
 
 class Model:
@@ -103,6 +103,12 @@ class Model:
         """Whether the deadline of an open task has passed."""
         return task.ended_at is None and task.sent.deadline <= self.now
 
+    def expire(self, task: Task) -> None:
+        """End a task whose deadline has passed. Its handler may still be running."""
+        if self.seen_state(task) == "running":
+            task.stopping_until = task.lease_until
+        self.end(task, "expired", "deadline reached")
+
     def update_overdue(self) -> int:
         """Update all tasks whose lease has ended or deadline has passed, and return how many."""
         updated = 0
@@ -111,7 +117,7 @@ class Model:
                 task.stopping_until = None
             lost = task.state == "running" and task.lease_until <= self.now
             if self.is_late(task):
-                self.end(task, "expired", "deadline reached")
+                self.expire(task)
             elif lost and task.attempts == task.sent.max_attempts:
                 self.end(task, "failed", "attempts exhausted")
             elif lost:
@@ -152,7 +158,7 @@ class Model:
         return True
 
     def notice_end(self, task: Task, claim: Claim) -> None:
-        """Any ending of a cancelled task's last attempt shows that it has stopped."""
+        """Any ending of a stopping task's last attempt shows that it has stopped."""
         if (claim.owner, claim.fence) in task.resumable:
             task.stopping_until = None
 
@@ -193,7 +199,7 @@ class Model:
         if task.ended_at is not None:
             return False
         if self.is_late(task):
-            self.end(task, "expired", "deadline reached")
+            self.expire(task)
             return False
         if self.seen_state(task) == "running":
             task.stopping_until = task.lease_until

@@ -40,7 +40,7 @@ class WaitingTask(Task):
     caller: object = field(default=None, repr=False, compare=False)
     retry: object = None
     is_retry: bool = False
-    was_cancelled_in_call: bool = False
+    has_ended_in_call: bool = False
     steps: list = field(default_factory=list)
 
     def latest(self):
@@ -70,7 +70,7 @@ class WaitingModel(Model):
         return any(self.may_run(call) or self.has_running_calls(call) for call in calls)
 
     def waits_for_calls_to_stop(self, task):
-        return task.was_cancelled_in_call and self.has_running_calls(task)
+        return task.has_ended_in_call and self.has_running_calls(task)
 
     def open_calls(self, caller):
         return [task for task in self.open() if task.caller is caller]
@@ -119,6 +119,10 @@ class WaitingModel(Model):
                 task.state = "pending"
                 if not self.is_late(task):
                     self._retry_calls(task)
+
+    def expire(self, task):
+        task.has_ended_in_call = task.state == "suspended"
+        super().expire(task)
 
     def update_overdue(self):
         updated = super().update_overdue()
@@ -173,7 +177,7 @@ class WaitingModel(Model):
         was_suspended = task.latest().state == "suspended"
         is_cancelled = super().cancel(task.latest())
         if is_cancelled:
-            task.latest().was_cancelled_in_call = was_suspended
+            task.latest().has_ended_in_call = was_suspended
             self.cancel_calls(task.latest())
         return is_cancelled
 
