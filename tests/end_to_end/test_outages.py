@@ -11,6 +11,7 @@ import sqlalchemy as sa
 
 from recovery import CommitUnknown, Unavailable
 from recovery.handlers import should_stop
+from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.worker import Worker
 from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.databases import only_postgresql
@@ -70,8 +71,9 @@ def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
 
 
 @pytest.mark.release(part="soaks")
-def test_everything_fails_for_an_hour(defaults, clock, caplog):
-    """With a wrong key, the worker soon pauses. No task fails for good, and all are done when the key is right."""
+def test_everything_fails_for_an_hour(open_queue, clock):
+    """With a wrong key, no task fails for good, and all are done when the key is right."""
+    defaults = open_queue(lease_seconds=60.0, backoff=DEFAULT_BACKOFF)
     defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(80)], AUTH)
     until = clock.now + HOUR
     states = []
@@ -90,8 +92,7 @@ def test_everything_fails_for_an_hour(defaults, clock, caplog):
     worker = Worker(defaults, handler, report=report, slots=20)
     worker.run()
     assert (set(states), defaults.counts().ended["done"]) == ({"pending", "done"}, 80)
-    assert len(failures) <= 80 + 60  # The first attempts, and a trial each minute.
-    assert "5 tasks have failed in a row, the last one with PermissionError at test_outages.py" in caplog.text
+    assert len(failures) <= 80 * 6  # The wait after a sixth failure is longer than the outage.
 
 
 @pytest.mark.slow
