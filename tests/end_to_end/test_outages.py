@@ -72,7 +72,7 @@ def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
 
 @pytest.mark.release(part="soaks")
 def test_everything_fails_for_an_hour(open_queue, clock):
-    """With a wrong key, no task fails for good, and all are done when the key is right."""
+    """No task fails for good while an API key is wrong, and all are done once it is corrected."""
     defaults = open_queue(lease_seconds=60.0, backoff=DEFAULT_BACKOFF)
     defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(80)], AUTH)
     until = clock.now + HOUR

@@ -17,7 +17,7 @@ def test_a_sleep_ends_if_its_time_is_over_before_it_blocks():
 @pytest.mark.timeout(10)
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="Windows cannot interrupt a sleep.")
 def test_a_sleep_ends_if_a_signal_handler_outlasts_it():
-    previous = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(0.2))
+    previous = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(0.2))  # It returns after the alarm is due.
     sender = threading.Timer(0.02, signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1])
     try:
         sender.start()

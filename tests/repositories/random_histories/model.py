@@ -61,7 +61,7 @@ class Task(Leased):
     resumable: set[tuple[str | None, int]] = field(default_factory=set)
     """The owner and fence of each claim that can be resumed."""
     stopping_until: float | None = None
-    """The end of the lease of a task that was cancelled or expired while it ran, until it has stopped."""
+    """When the lease of a stopping task ends, or None if the task is not stopping (clause 5.15)."""
 
 
 class Model:
