@@ -245,6 +245,20 @@ def test_4_11_the_clock_is_set(open_queue, monkeypatch, jump_seconds):
     assert drain(queue, handler, timeout_seconds=600) == {"m-0": "done"}
 
 
+@only_sqlite
+@pytest.mark.parametrize(("lease_seconds", "is_logged"), [(1, False), (3, True)])
+def test_4_11_only_a_noticeable_rest_is_logged(open_queue, monkeypatch, caplog, lease_seconds, is_logged):
+    """With a lease as short as the demo's, a busy machine is enough to make a worker rest."""
+    queue, real_time = open_queue(clock=None, lease_seconds=lease_seconds), time.time
+    fill(queue, 1, deadline=None)
+
+    def suspend_the_computer(payload):
+        monkeypatch.setattr(time, "time", lambda: real_time() + 60)
+
+    assert drain(queue, suspend_the_computer) == {"m-0": "done"}
+    assert ("will not start any tasks" in caplog.text) == is_logged
+
+
 def test_4_15_a_last_attempt_after_a_lost_machine_runs_alone(queue, clock):
     fill(queue, 3, max_attempts=2)
     queue.claim_batch("dead", 3)
