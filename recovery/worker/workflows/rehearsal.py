@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -24,6 +24,7 @@ from recovery.model.workflows.stored_steps import StoredSteps
 from recovery.queue import Queue, database_runtime
 from recovery.queue.selection import matching_tasks
 from recovery.worker.execution.attempt import Attempt, Ending
+from recovery.worker.execution.gate import own_max_attempts
 from recovery.worker.execution.runner import Runner, call_hooks
 from recovery.worker.execution.slots import Slots
 from recovery.worker.worker import Worker
@@ -145,7 +146,10 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
     claim = _fake_claim(task, worker.queue)
-    attempt = Attempt(claim, slots.callee_of(claim), worker.execution_state.now(), lambda: False)
+    callee = slots.callee_of(claim)
+    if database_runtime(worker.queue).has_default_attempts(task.task_id):
+        claim = replace(claim, max_attempts=own_max_attempts(worker.queue, callee))
+    attempt = Attempt(claim, callee, worker.execution_state.now(), lambda: False)
     if task.function is not None and attempt.callee.name is None and attempt.callee not in slots.callees:
         return Prediction(
             task, FAILS, f"this code has no function {task.function!r}, so it would wait until it expires"

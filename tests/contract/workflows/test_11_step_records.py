@@ -550,7 +550,8 @@ def test_11_27_doctor_finds_the_steps_of_helpers(queue):
         assert [prediction.outcome for prediction in rehearse(queue, handler, ["request"])] == ["goes on"]
 
 
-def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue):
+@pytest.mark.parametrize("options", [{}, {"max_attempts": 3}])
+def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue, options):
     claims, app = [], App()
 
     @app.handler("request", approval="boss")
@@ -560,7 +561,7 @@ def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue):
         queue.checkpoint(claim, len(claims))
         task.sleep(5)
 
-    request = queue.send("request", {}, title="Refund", budget_usd=2, key="k", max_attempts=5).task_id
+    request = queue.send("request", {}, title="Refund", budget_usd=2, key="k", **options).task_id
     run_claimable(queue, app)
     queue.answer(queue.questions()[0].task_id, "yes", by="boss")
     Worker(queue, app, owner="doctor").step()
