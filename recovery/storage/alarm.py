@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
+from importlib import import_module
+
+from recovery.storage.forks import is_patched
 
 
 class Alarm:
@@ -14,7 +17,9 @@ class Alarm:
     """
 
     def __init__(self) -> None:
-        self._no_wake_up = threading.Lock()
+        # gevent's `patch_all(thread=False)` leaves locks real, and waiting for one would stop all greenlets.
+        new_lock = import_module("gevent.thread").allocate_lock if is_patched("queue") else threading.Lock
+        self._no_wake_up: threading.Lock = new_lock()
         self._no_wake_up.acquire()
 
     def wake(self) -> None:

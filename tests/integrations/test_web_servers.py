@@ -19,7 +19,7 @@ import sqlalchemy as sa
 from recovery import Queue
 from tests.package.environments import ROOT, run
 from tests.plugins.commands import on_sqlite
-from tests.plugins.databases import only_postgresql
+from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.web_servers import serving
 
 pytestmark = pytest.mark.release(part="web")
@@ -48,6 +48,16 @@ import gevent, recovery
 queue = recovery.Queue.open(sys.argv[1], principal="shop")
 requests = [gevent.spawn(lambda: queue.task(queue.send("default", {}).task_id)) for _ in range(int(sys.argv[3]))]
 gevent.joinall(requests, raise_error=True)
+"""
+WAITER = """
+import sys
+from gevent import monkey; monkey.patch_all({arguments})
+import gevent, recovery
+
+queue = recovery.Queue.open(sys.argv[1], principal="shop")
+task_id = queue.send("default", {{}}).task_id
+gevent.spawn_later(0.1, queue.cancel, task_id)
+print(queue.wait(task_id, 10).state)
 """
 PATCHES = """
 from gevent import monkey; monkey.patch_all({arguments})
@@ -119,6 +129,15 @@ def test_9_19_greenlets_take_turns_at_a_full_pooler(database_url, pooled):
     assert send_from_greenlets(pooled(database_url), "first", 50) == ""
     with Queue.open(database_url) as queue:
         assert queue.counts().received == 50
+
+
+@only_sqlite
+@pytest.mark.parametrize("arguments", ["", "thread=False"])
+def test_9_19_other_greenlets_run_while_one_waits_for_a_task(database_url, arguments):
+    """On PostgreSQL, each look at the task would give the others a turn anyway."""
+    command = [sys.executable, "-c", WAITER.format(arguments=arguments), database_url]
+    ran = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert (ran.stdout, ran.stderr) == ("cancelled\n", "")
 
 
 @only_postgresql
