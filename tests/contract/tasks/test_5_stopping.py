@@ -8,6 +8,7 @@ import pytest
 
 from recovery import App, Fenced, Queue
 from recovery.model.exchange import Action, Exchange, Update
+from recovery.model.frozen import set_fields
 from recovery.testing import run_claimable
 from recovery.worker import EmbeddedWorker
 from tests.http.conftest import token  # noqa: F401 - a fixture
@@ -31,6 +32,8 @@ def shop(request, open_queue, database_url, clock):
         return
     request.getfixturevalue("token")
     with ApiInThread(database_url, clock=clock, lease_seconds=3) as api, Queue.open(api.url) as remote:
+        # With the real clock, a worker interrupts a cancelled handler that is still running after a second.
+        set_fields(remote.settings, clock=clock)
         yield remote
 
 
