@@ -25,6 +25,7 @@ REPOSITORIES = {Queue: ("InboxRepository", "TaskRepository", "OutboxRepository")
 WITHOUT_CALLS = {}
 """The files that make no call of a repository, each with its reason."""
 call_counts = Counter()
+in_own_transactions = pytest.mark.skipif(bool(WAY), reason="The clause does not hold in the caller's transaction.")
 
 
 def timeout_arguments(url, seconds):

@@ -13,6 +13,7 @@ from recovery import App, CallFailed, Message, Permanent, Queue
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable, run_request, sent
 from tests.http.conftest import api  # noqa: F401 - a fixture
+from tests.plugins.repositories import in_own_transactions
 from tests.plugins.steps import Bank, run_to_end
 
 DAY = 86_400
@@ -55,6 +56,7 @@ def test_11_39_equal_sends_count_by_their_place_and_their_request(queue):
         assert (len(mails(queue)), len(acks)) == (5 * requests, 2 * requests)
 
 
+@in_own_transactions
 def test_11_39_each_way_to_send_counts_and_options_may_vary(queue, clock):
     def handler(task, mail):
         mail.using(run_at=clock.now + DAY).send("timed")
@@ -97,6 +99,7 @@ def test_11_39_a_send_in_finally_waits_for_the_real_end(queue, is_async):
     assert left == ["deferred", "deferred", "deferred", "stored"]
 
 
+@in_own_transactions
 def test_11_39_a_coroutine_and_a_child_count_too(queue):
     app = app_with(None)
 
