@@ -134,7 +134,7 @@ def test_9_19_greenlets_take_turns_at_a_full_pooler(database_url, pooled):
 @only_sqlite
 @pytest.mark.parametrize("arguments", ["", "thread=False"])
 def test_9_19_other_greenlets_run_while_one_waits_for_a_task(database_url, arguments):
-    """On PostgreSQL, each look at the task would give the others a turn anyway."""
+    """PostgreSQL is left out: with `thread=False`, the process can crash as it exits (see the edge cases)."""
     command = [sys.executable, "-c", WAITER.format(arguments=arguments), database_url]
     ran = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
     assert (ran.stdout, ran.stderr) == ("cancelled\n", "")
