@@ -9,7 +9,6 @@ from contextlib import nullcontext
 
 from recovery import handlers
 from recovery.errors import Misconfigured
-from recovery.model.encoding.canonical import CALL_PREFIX
 from recovery.model.exchange import LOST, Exchange, Exchanged, Updated
 from recovery.model.messages import Claim
 from recovery.worker import endings
@@ -40,8 +39,7 @@ class Occupancy:
         completer: Completer,
         failures: Failures | None,
         *,
-        drain: bool,
-        once: bool,
+        is_brief: bool,
     ) -> None:
         self._state = state
         self._run = run
@@ -50,8 +48,7 @@ class Occupancy:
         self._runner = runner
         self._keeper = keeper
         self._completer = completer
-        self._drain = drain
-        self._is_brief = drain or once
+        self._is_brief = is_brief
         self._late_failures = deque() if failures is None else failures.late
         self._late_hooks: set[Attempt] = set()
         self.batches = Batches(
@@ -246,11 +243,6 @@ class Occupancy:
             self._completer.add(attempt, ending)
             if ending.update is None:
                 settled.append(attempt)
-            elif ending.update.then or ending.kind is not Kind.DONE or attempt.claim.message_id.startswith(CALL_PREFIX):
-                run.expect_work()
-            # Any ending can unblock a task with the same key, and a draining worker might exit before it is notified.
-            if self._drain or ending.kind is Kind.CHUNK or ending.committed_update is not None:
-                run.expect_work()
         if settled:
             answers = [Updated(LOST, attempt.claim.fence, reason=outcomes[attempt].error) for attempt in settled]
             self._completer.conclude(settled, answers)
