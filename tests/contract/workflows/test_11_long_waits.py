@@ -138,6 +138,31 @@ def test_11_38_a_retry_has_the_default_unless_it_names_a_time(queue, expires_in,
     assert run_to_end(queue, app, failed.task_id, expires_in=expires_in).state == state
 
 
+@pytest.mark.parametrize("who_sleeps", ["another call", "the caller"])
+@pytest.mark.parametrize(("expires_in", "state"), [(None, "done"), (3 * DAY, "failed")])
+def test_11_38_a_call_that_has_failed_keeps_its_kind_when_its_callers_deadline_moves(
+    queue, who_sleeps, expires_in, state
+):
+    errors = [Permanent()]
+
+    def flaky(payload, task):
+        if errors:
+            raise errors.pop()
+        task.sleep(100 * DAY)
+
+    def request(_, task):
+        others = [Message("sleeper", {"days": [20]}, delay=60)] if who_sleeps == "another call" else []
+        try:
+            task.call_all([Message("flaky", {}, expires_in=expires_in), *others])
+        except CallFailed:
+            task.sleep(20 * DAY if who_sleeps == "the caller" else 0)
+            raise
+
+    app = app_of(request=request, flaky=flaky, sleeper=sleeps)
+    failed = run_to_end(queue, app)
+    assert (failed.state, run_to_end(queue, app, failed.task_id).state) == ("failed", state)
+
+
 def test_11_38_a_sleeping_call_does_not_revive_its_cancelled_caller(queue):
     def cancels(_, task):
         queue.cancel(task_id)

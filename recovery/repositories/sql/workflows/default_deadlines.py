@@ -64,6 +64,8 @@ class DeadlineSql(Sql):
         super().__init__(unit)
         self._moved: dict[int, float] = {}
         """The new deadlines of the waiting tasks and their callers, by number, until `move_callers` has run."""
+        self._left_behind: set[int] = set()
+        """Their calls with a default deadline, which can no longer be recognized by sharing that of their caller."""
 
     def record(self, messages: Iterable[NewMessage], numbers: Mapping[str, int]) -> None:
         """Record whether newly stored messages have the default deadline, where their times cannot tell."""
@@ -124,7 +126,7 @@ class DeadlineSql(Sql):
                 return row.deadline
             chain.append(number)
             number = rows[0].caller
-        self.update(self.tables.tasks, [row], deadline=deadline)
+        self._set_deadline(row, deadline)
         self._moved |= {each: max(deadline, self._moved.get(each, deadline)) for each in chain}
         return deadline
 
@@ -132,21 +134,39 @@ class DeadlineSql(Sql):
         """Give the callers of the moved tasks as much time. To keep the lock order, lock no task after this."""
         if not self._moved:
             return
-        callers = CallerSql(self.unit)
-        defaults = set(self._moved)
         # The callers that are about to be woken are locked in the same statement, so that the newest comes first.
-        for row in callers.lock_open(defaults | self.unit.callers_to_wake):
+        for row in CallerSql(self.unit).lock_open(self._moved.keys() | self.unit.callers_to_wake):
             if row.deadline < self._moved.get(row.number, 0.0) and not row.is_late():
-                # Its other calls are about to stop sharing its deadline, by which they were recognized.
-                defaults |= self.defaults_among(callers.open_calls([row.number]))
-                self.update(self.tables.tasks, [row], deadline=self._moved[row.number])
+                self._set_deadline(row, self._moved[row.number])
+        defaults = sorted(self._moved.keys() | self._left_behind)
         # Only now that the request is locked, because an insert waits for another's insert of the same entry.
-        JournalEntrySql(self.unit).add_deadline_kinds(dict.fromkeys(sorted(defaults), DEFAULT_DEADLINE))
+        JournalEntrySql(self.unit).add_deadline_kinds(dict.fromkeys(defaults, DEFAULT_DEADLINE))
         self._moved = {}
+        self._left_behind = set()
+
+    def _set_deadline(self, row: TaskRow, deadline: float) -> None:
+        """Change a locked task's deadline, after noting which of the calls that can still run have shared it."""
+        if calls := self.execute(_unfinished_calls(self.tables), caller=row.number).scalars().all():
+            self._left_behind |= self.defaults_among(calls)
+        self.update(self.tables.tasks, [row], deadline=deadline)
 
     def _read(self, numbers: Sequence[int]) -> list[DeadlineRow]:
         query = _deadlines(self.tables, is_one=len(numbers) == 1)
         return self.fetch(DeadlineRow, query, **among_parameter("numbers", list(numbers)))
+
+
+@cache
+def _unfinished_calls(tables: Tables) -> sa.Executable:
+    """Build the query for a workflow's calls that are open, or that a retry could run again."""
+    tasks = tables.tasks
+    inbox = tables.inbox
+    steps = tables.steps
+    caller = sa.bindparam("caller")
+    called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
+    state = sa.select(tasks.c.state).where(tasks.c.number == called).correlate(steps).scalar_subquery()
+    # A question about an approval is in no step.
+    open_calls = sa.select(tasks.c.number).where(tasks.c.caller == caller, tasks.c.ended_at.is_(None))
+    return sa.union(open_calls, sa.select(called).where(steps.c.number == caller, state != states.DONE))
 
 
 @cache
