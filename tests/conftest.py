@@ -21,6 +21,7 @@ pytest_plugins = [
     "tests.plugins.compiled_statements",
     "tests.plugins.databases",
     "tests.plugins.garbage",
+    "tests.plugins.jitter",
     "tests.plugins.leftovers",
     "tests.plugins.pgbouncer",
     "tests.plugins.queues",
