@@ -161,7 +161,7 @@ def _unfinished_calls(tables: Tables) -> sa.Executable:
     tasks = tables.tasks
     inbox = tables.inbox
     steps = tables.steps
-    caller = sa.bindparam("caller")
+    caller = sa.bindparam("caller", type_=sa.BigInteger)
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
     state = sa.select(tasks.c.state).where(tasks.c.number == called).correlate(steps).scalar_subquery()
     # A question about an approval is in no step.
