@@ -84,7 +84,7 @@ def test_5_15_the_key_passes_on_as_soon_as_the_job_of_a_failed_task_has_ended(sh
     events = []
 
     def upload():
-        time.sleep(0.2)
+        time.sleep(0.2)  # The job outlasts its handler, so the outcome is stored late.
         events.append("uploaded")
 
     @way.task(max_attempts=1, key=lambda: "feed")

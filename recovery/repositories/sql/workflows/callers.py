@@ -71,7 +71,7 @@ class CallerSql(Sql):
         tasks = self.tables.tasks
         caller = self.tables.tasks.alias("caller")
         ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
-        callers = sa.select(tasks.c.caller).where(_is_open_call(tasks), ended_at.is_not(None)).distinct()
+        callers = sa.select(tasks.c.caller).where(is_open_call(tasks), ended_at.is_not(None)).distinct()
         return self.execute(callers).scalars().all()
 
     def suspended_without_calls(self) -> Sequence[int]:
@@ -81,21 +81,22 @@ class CallerSql(Sql):
         return self.execute(stuck).scalars().all()
 
 
-def _is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
+def is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a task is a workflow's child task and has not ended. An index has these tasks."""
     return tasks.c.caller.is_not(None) & tasks.c.ended_at.is_(None)
 
 
 def _has_no_open_call(tasks: sa.Table) -> sa.ColumnElement[bool]:
     """Build the SQL condition that a workflow has no open child tasks."""
     call = tasks.alias("open_call")
-    first = sa.select(call.c.caller).where(_is_open_call(call), call.c.caller == tasks.c.number)
+    first = sa.select(call.c.caller).where(is_open_call(call), call.c.caller == tasks.c.number)
     # Avoid NOT EXISTS, which the planner could turn into a join that reads all open calls.
     return first.limit(sa.literal_column("1")).scalar_subquery().is_(None)
 
 
 @cache
 def _open_calls(tasks: sa.Table, *, is_one: bool) -> sa.Select[Any]:
-    return sa.select(tasks.c.number).where(_is_open_call(tasks), is_among(tasks.c.caller, "numbers", is_one=is_one))
+    return sa.select(tasks.c.number).where(is_open_call(tasks), is_among(tasks.c.caller, "numbers", is_one=is_one))
 
 
 @cache

@@ -30,7 +30,7 @@ from recovery.repositories.sql.entries import (
 from recovery.repositories.sql.messages.keys import name_of
 from recovery.repositories.sql.rows import NumberedRow, TaskRow
 from recovery.repositories.sql.unit import Unit
-from recovery.repositories.sql.workflows.callers import CallerSql
+from recovery.repositories.sql.workflows.callers import CallerSql, is_open_call
 from recovery.storage.schema import Tables
 from recovery.storage.settings import Settings
 
@@ -65,7 +65,7 @@ class DeadlineSql(Sql):
         self._moved: dict[int, float] = {}
         """The new deadlines of the waiting tasks and their callers, by number, until `move_callers` has run."""
         self._left_behind: set[int] = set()
-        """Their calls with a default deadline, which can no longer be recognized by sharing that of their caller."""
+        """The calls that shared one of the old deadlines. Now only a journal entry can show that it is a default."""
 
     def record(self, messages: Iterable[NewMessage], numbers: Mapping[str, int]) -> None:
         """Record whether newly stored messages have the default deadline, where their times cannot tell."""
@@ -145,7 +145,7 @@ class DeadlineSql(Sql):
         self._left_behind = set()
 
     def _set_deadline(self, row: TaskRow, deadline: float) -> None:
-        """Change a locked task's deadline, after noting which of the calls that can still run have shared it."""
+        """Note which unfinished calls of a locked task have the default deadline, and then change the task's own."""
         if calls := self.execute(_unfinished_calls(self.tables), caller=row.number).scalars().all():
             self._left_behind |= self.defaults_among(calls)
         self.update(self.tables.tasks, [row], deadline=deadline)
@@ -164,8 +164,8 @@ def _unfinished_calls(tables: Tables) -> sa.Executable:
     caller = sa.bindparam("caller", type_=sa.BigInteger)
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
     state = sa.select(tasks.c.state).where(tasks.c.number == called).correlate(steps).scalar_subquery()
-    # A question about an approval is in no step.
-    open_calls = sa.select(tasks.c.number).where(tasks.c.caller == caller, tasks.c.ended_at.is_(None))
+    # The steps alone would miss a question about an approval.
+    open_calls = sa.select(tasks.c.number).where(is_open_call(tasks), tasks.c.caller == caller)
     return sa.union(open_calls, sa.select(called).where(steps.c.number == caller, state != states.DONE))
 
 
