@@ -162,7 +162,7 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 	$(BIN)/recovery bench contention round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
 
 PUBLISHED := --out benchmarks/baselines
-LAST_RELEASE := --earlier 0.12.0
+LAST_RELEASE := --earlier 0.13.0
 
 baselines: setup ## measure all published figures again, also in Docker, in about four hours
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)

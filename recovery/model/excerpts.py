@@ -27,7 +27,7 @@ START_CHARACTERS: Final = 200
 SIZE: Final = re.compile(r"<(?P<number>[0-9]+\.[0-9]) (?P<unit>[kM])B>")
 """Matches the size that stands for binary data, or that precedes the start of a long value."""
 EXCERPTS_HEADER: Final = "Recovery-Excerpts"
-"""The request header with which the command asks the service for excerpts. An older service ignores it."""
+"""The request header with which the command asks the service for excerpts."""
 
 
 class Reading(Enum):

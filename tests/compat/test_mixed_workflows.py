@@ -63,14 +63,11 @@ def run_once(release):
     release.end(release.start("work", "--app", "shop:app", "--as", "shop", "--queue", "default", "--once"))
 
 
-def test_11_40_the_last_release_leaves_a_stored_error_to_a_newer_worker(queue, command, old):
+def test_11_40_the_last_release_catches_an_error_that_this_one_has_stored(queue, command, old):
     task_id = queue.send("default", {"recovery:function": "pay"}).task_id
     run_once(command)
     queue.answer(queue.questions()[0].task_id, "yes", by="boss")
     run_once(old)
-    task = queue.task(task_id)
-    assert (task.state, "newer release" in task.last_error) == ("pending", True)
-    run_once(command)
     assert queue.task(task_id).result == "declined"
 
 
@@ -84,5 +81,5 @@ def test_11_38_a_request_of_the_last_release_goes_on_and_keeps_a_named_deadline(
         run_once(command)
     task = queue.explain("trial").task
     assert (task.state, task.deadline > time.time() + 20 * DAY) == (state, state == "pending")
-    assert queue.count_tasks(queue="mail") == 2  # The last release has sent one with a random id.
+    assert queue.count_tasks(queue="mail") == 1
     assert old.end(old.start("show", "trial")).code == 0

@@ -18,14 +18,14 @@ assert recovery.__file__.startswith(os.getcwd())
 with recovery.Receiver.open(sys.argv[1]) as receiver:
     print("ready", flush=True)
     for number in reversed(range({EVENTS})):
-        if not receiver.accept(f"event-{{number}}", "placed").duplicate:
+        if not receiver.accept(f"event-{{number}}", "placed", consumer="billing").duplicate:
             print(number)
 """
 
 
 @pytest.mark.slow
 def test_7_13_two_consumers_and_the_last_release_race_for_each_event(database_url, tmp_path):
-    """The old process knows no consumers, so whatever it accepts counts for both."""
+    """Each consumer applies each event once, although one of them has processes of both releases."""
 
     def consume(name):
         receipts = {number: receiver.accept(f"event-{number}", "placed", consumer=name) for number in range(EVENTS)}
@@ -40,6 +40,6 @@ def test_7_13_two_consumers_and_the_last_release_race_for_each_event(database_ur
     ):
         assert old.stdout.readline() == "ready\n"
         applied = Counter(pair for pairs in pool.map(consume, ["billing", "shipping"] * 5) for pair in pairs)
-        applied.update((name, int(line)) for line in old.stdout for name in ("billing", "shipping"))
+        applied.update(("billing", int(line)) for line in old.stdout)
     assert old.returncode == 0
     assert (len(applied), applied.total()) == (2 * EVENTS, 2 * EVENTS)

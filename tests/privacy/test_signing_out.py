@@ -59,7 +59,7 @@ def test_8_17_a_session_ends_with_its_token_or_its_time_and_is_then_deleted(queu
 
     tokens = [queue.create_token("boss", operates=True, expires_in=seconds) for seconds in (None, 10, None)]
     sessions = [queue.runtime.begin_session(token) for token in tokens]
-    with queue.engine.connect() as connection:  # To 0.12.0, a session looks expired.
+    with queue.engine.connect() as connection:  # As a token, a session looks expired.
         rows = connection.execute(queue.settings.tables.tokens.select()).all()
     assert [row.name for row in rows if row.expires_at is None or row.expires_at > clock.now] == ["boss"] * 3
     assert queue.revoke_tokens(queue.access(tokens[0]).token_id) == 1

@@ -26,7 +26,7 @@ ID_CHARACTERS = 8
 SESSION_PREFIX = "session_"
 """Begins the secret of a sign-in to the web page.
 
-A session is stored like a token that has no name and has always been expired, so 0.12.0 neither accepts nor lists it.
+A session is stored like a token that has no name and has always been expired, so it never passes for one.
 Its `rights` is the hash of the token that was used to sign in.
 """
 SESSION_SECONDS = 43_200.0

@@ -28,7 +28,7 @@ RECEIPT_GONE: Final = "The receipt is gone, perhaps because `apply` rolled back.
 class EffectSql(Sql):
     """Stores a receipt for each incoming reply or event, so that each consumer processes it only once.
 
-    All consumers of an id share one row, because that is the row by which the last release recognizes the id.
+    All consumers of an id share one row.
     """
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None, consumer: str | None) -> Receipt:
