@@ -2,11 +2,11 @@
 
 import pytest
 
-from tools.reference import cli, python, tables
+from tools.reference import cli, http, python, tables
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("module", [cli, python, tables], ids=["cli", "python", "tables"])
+@pytest.mark.parametrize("module", [cli, http, python, tables], ids=["cli", "http", "python", "tables"])
 def test_the_page_is_up_to_date(module):
     assert module.PAGE.read_text() == module.page(), "Run: make reference"
 
