@@ -3,7 +3,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test test-core test-slow test-windows test-sqlalchemy-2.0 release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
+.PHONY: help setup demo test test-slow test-jitter test-windows test-sqlalchemy-2.0 release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -27,10 +27,13 @@ help: ## list the targets
 
 setup: $(STAMP) ## make .venv with all extras and tools; does nothing until pyproject.toml or the lock changes
 
-# Most modules of these packages are never imported, and compiling them all would take a minute.
+# Most modules of these packages are never imported, and compiling them all would take a minute. Collecting the tests
+# compiles the others once, which each process of `make test` would otherwise do. Its errors are left to that target.
 $(STAMP): $(BASE) requirements.lock
 	@echo "Installing requirements.lock into $(VENV)"
 	@$(BIN)/python -m pip install --quiet --require-hashes --no-deps --no-compile -r requirements.lock
+	@echo "Compiling the tests and their libraries"
+	@$(BIN)/pytest --collect-only --target test >/dev/null 2>&1 || true
 	@printf %s '$(CURDIR)' >$@
 
 # A working environment is kept and updated to match the lock file. Debian without python3-venv has the venv module but
@@ -63,28 +66,29 @@ demo: $(BASE) ## watch a message survive a killed worker, a late result and a lo
 	@$(BIN)/recovery demo
 
 # Much of a run is waiting for processes and disks, so two cores do well with more than two processes.
-# tests/conftest.py orders the modules. TESTS has more pytest arguments.
+# tests/conftest.py orders the modules, and tests/plugins/selection.py gives each case its target. TESTS has more
+# pytest arguments.
 PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 OR_NONE = $(if $(TESTS),|| [ $$? = 5 ])
+SEEDED = $(if $(SEED),RECOVERY_TEST_SEED=$(SEED) )
 # The soaks come first: they take new seeds, so they are the most likely to fail.
-PARTS := soaks repeats versions tortures faults agents benchmarks web guides
+PARTS := soaks cases repeats versions tortures faults agents benchmarks web guides
 .PHONY: $(PARTS:%=release-check-%)
 # Make runs the parts one after the other even with -j: each needs the whole machine.
 .NOTPARALLEL:
 
-test: setup ## run every clause and the races on SQLite and PostgreSQL
-	$(PYTEST) -n 4 -m "not slow and not release" $(TESTS)
+test: setup ## run a quick check on SQLite and PostgreSQL, in about three minutes
+	$(PYTEST) -n 4 --target $@ $(TESTS)
 
-CORE := tests/repositories/callers/test_repositories.py tests/contract/tasks/test_3_claiming.py \
-  tests/repositories/races tests/migrations
+test-slow: setup ## run the other tests of CI: more cases, kills, upgrades, the wheel, the docs
+	$(PYTEST) -n 5 --target $@ -m "not alone" $(TESTS) $(OR_NONE)
+	$(BIN)/pytest --target $@ -m alone $(TESTS) $(OR_NONE)
 
-test-core: setup ## run the repositories, their races and the migrations, in two minutes
-	$(PYTEST) -n 4 -m "not slow and not release" $(CORE) $(TESTS)
+HANDOVERS := tests/worker/execution tests/worker/pool tests/worker/embedded tests/worker/batches
 
-test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs
-	$(PYTEST) -n 5 -m "slow and not alone and not release" $(TESTS) $(OR_NONE)
-	$(BIN)/pytest -m alone $(TESTS) $(OR_NONE)
+test-jitter: setup ## look for races in the worker, with random delays between its threads (SEED=)
+	$(SEEDED)$(BIN)/pytest -n 5 --jitter --target test $(HANDOVERS) $(TESTS)
 
 test-windows: setup ## run the tests for Windows under Wine (WINDOWS=program; see tools/windows_tests.py)
 	$(BIN)/python -m tools.windows_tests $(TESTS)
@@ -100,8 +104,7 @@ release-check: $(PARTS:%=release-check-%) $(if $(WINDOWS),test-windows) ## run a
 
 # A part has few modules, so pytest distributes single tests instead of whole modules. Tortures run alone.
 $(PARTS:%=release-check-%): release-check-%: setup
-	$(if $(SEED),RECOVERY_TEST_SEED=$(SEED) )$(BIN)/pytest $(if $(filter tortures,$*),,-n 3 --maxschedchunk 1) \
-	  -m 'release(part="$*")' $(TESTS) $(OR_NONE)
+	$(SEEDED)$(BIN)/pytest $(if $(filter tortures,$*),,-n 3 --maxschedchunk 1) -m "" --target $@ $(TESTS) $(OR_NONE)
 
 proof: test-slow release-check ## run everything that `make test` leaves out
 

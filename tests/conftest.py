@@ -21,18 +21,19 @@ pytest_plugins = [
     "tests.plugins.compiled_statements",
     "tests.plugins.databases",
     "tests.plugins.garbage",
-    "tests.plugins.jitter",
     "tests.plugins.leftovers",
     "tests.plugins.pgbouncer",
     "tests.plugins.queues",
     "tests.plugins.races",
-    "tests.plugins.repeats",
     "tests.plugins.repositories",
     "tests.plugins.seeds",
     "tests.plugins.sentry",
     "tests.plugins.time_limits",
     "tests.plugins.triggers",
     "tests.plugins.ways",
+    # These import some of the above.
+    "tests.plugins.jitter",
+    "tests.plugins.selection",
 ]
 CONTRACT = Path(__file__).with_name("contract")
 
@@ -52,7 +53,10 @@ def pytest_collection_modifyitems(items):
     )
 
 
+def pytest_configure():
+    gc.set_threshold(10_000)
+
+
 def pytest_collection_finish():
     """Keep the collected tests out of every later garbage collection."""
     gc.freeze()
-    gc.set_threshold(10_000)

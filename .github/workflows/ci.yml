@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [check docs, test, test-sqlalchemy-2.0, torture MINUTES=0.5, test-slow]
+        targets: [check docs, test, test-jitter, test-sqlalchemy-2.0, torture MINUTES=0.5, test-slow]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [repeats, versions, tortures, soaks, faults, agents, benchmarks, web, guides]
+        part: [cases, repeats, versions, tortures, soaks, faults, agents, benchmarks, web, guides]
     steps:
       - uses: actions/checkout@v4
         with:

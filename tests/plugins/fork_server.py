@@ -12,6 +12,8 @@ import socket
 import sys
 
 PID_VARIABLE = "FORK_SERVER_PID_FD"
+JITTER_VARIABLE = "RECOVERY_TEST_JITTER"
+"""With `--jitter`, the seed of the command's delays. The processes of a worker inherit those."""
 
 
 def stand_in(path, arguments):
@@ -49,6 +51,10 @@ def serve(listener, modules):
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
+    if seed := environment.get(JITTER_VARIABLE):
+        from tests.plugins.delays import delay_handovers
+
+        delay_handovers(seed)
     sys.path.insert(0, folder)
     sys.argv[1:] = arguments
     show_as([sys.executable, "-m", "recovery", *arguments])

@@ -1,57 +1,31 @@
-"""`--jitter` delays threads at random where they hand over to another one, so that rare orders become common.
+"""`--jitter` delays the handovers between threads: in each test, and in the `recovery` commands that it starts.
 
-It reaches only the threads of the tests' own process.
+A test's delays depend on the run's seed and on its own name, so it gets the same ones when it is repeated alone. The
+system still schedules the threads, so a failure may need several runs to come back.
 """
-
-import asyncio
-import functools
-import random
-import threading
-from concurrent.futures import Future
-from time import sleep
 
 import pytest
 
-from recovery.storage.alarm import Alarm
-
-SHARE = 0.15
-"""How many of the handovers are delayed."""
-SECONDS_MAX = 0.02
-_random = random.Random()
+from tests.plugins.delays import delay_handovers
+from tests.plugins.fork_server import JITTER_VARIABLE
+from tests.plugins.seeds import SEED, VARIABLE
 
 
 def pytest_addoption(parser):
     parser.addoption("--jitter", action="store_true", help="delay threads at random, to find races")
 
 
-def pytest_configure(config):
-    if not config.getoption("jitter"):
-        return
-    handovers = {
-        Alarm: ["wake", "sleep"],
-        Future: ["set_result", "set_exception", "_invoke_callbacks"],
-        threading.Event: ["set", "wait"],
-        threading.Thread: ["start"],
-        asyncio.BaseEventLoop: ["call_soon_threadsafe"],
-    }
-    patches = pytest.MonkeyPatch()
-    config.add_cleanup(patches.undo)
-    for owner, names in handovers.items():
-        for name in names:
-            patches.setattr(owner, name, _delayed(getattr(owner, name)))
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    if not item.config.getoption("jitter"):
+        return (yield)
+    seed = f"{SEED} {item.nodeid}"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(JITTER_VARIABLE, seed)
+        delay_handovers(seed, patch.setattr)
+        return (yield)
 
 
-def _delayed(method):
-    @functools.wraps(method)
-    def call(*args, **kwargs):
-        _stall()
-        result = method(*args, **kwargs)
-        _stall()
-        return result
-
-    return call
-
-
-def _stall():
-    if _random.random() < SHARE:
-        sleep(SECONDS_MAX * _random.random() ** 2)
+def pytest_terminal_summary(terminalreporter, config):
+    if config.getoption("jitter"):
+        terminalreporter.write_line(f"To repeat these delays, set {VARIABLE}={SEED} and pass --jitter.")

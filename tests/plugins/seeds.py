@@ -22,4 +22,4 @@ def new_seeds(count, *values, step=1):
 
 
 def pytest_report_header():
-    return f"seed of the release check's random walks: {VARIABLE}={SEED}"
+    return f"seed of --jitter, and of the release check's random walks: {VARIABLE}={SEED}"

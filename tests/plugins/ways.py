@@ -7,6 +7,8 @@ import pytest
 
 from recovery import App
 
+WAYS = ("main thread", "threads", "coroutines")
+
 
 @dataclass
 class Way:
@@ -26,7 +28,7 @@ class Way:
         return register
 
 
-@pytest.fixture(params=["main thread", "threads", "coroutines"])
+@pytest.fixture(params=WAYS)
 def way(request):
     app = App()
     app.queue("default", slots=1 if request.param == "main thread" else 3)

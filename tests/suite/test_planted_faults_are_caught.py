@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("tests/repositories", "tests/contract", "tests/end_to_end", "tests/storage", "tests/backends")
 WORKER_FOLDERS = ("tests/worker", "tests/app/functions")
 FILES = ("tests/http/test_budgets.py",)
+TARGETS_OF_CI = ("--target=test", "--target=test-slow")
 TEST = re.compile(r"def (test_\w+)")
 FAILED = re.compile(r"^FAILED (\S+::\w+(?:\[.*?\](?= - |$))?)", re.MULTILINE)
 
@@ -44,7 +45,7 @@ def failures(copy, server, *arguments):
     options += ("-p", "no:unraisableexception")  # A test that fails may leak a connection, which would crash pytest.
     variables = {URL_VARIABLE: server.admin_url, VARIABLE: ",".join(BACKENDS), "PYTHONPATH": str(copy)}
     ran = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, "-m", "not release", *arguments],
+        [sys.executable, "-m", "pytest", *options, *TARGETS_OF_CI, *arguments],
         check=False,
         cwd=copy,
         env=os.environ | variables | {"COLUMNS": "1000"},

@@ -22,7 +22,7 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.worker.sessions.shop import Base, Point, plain
 from tests.worker.sessions.shop import shop as shop
 
-pytestmark = [pytest.mark.long_module, pytest.mark.both_databases]
+pytestmark = pytest.mark.long_module
 
 
 @pytest.mark.slow
