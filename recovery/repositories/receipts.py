@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.model.messages import Receipt
 from recovery.repositories.async_base import AsyncRepositoryBase, awaited
-from recovery.repositories.base_classes import RepositoryBase
+from recovery.repositories.base_classes import MethodsBase, RepositoryBase
 from recovery.repositories.sql.delivery.effects import (
     Apply,
     EffectSql,
@@ -20,8 +20,8 @@ from recovery.storage.backends.base import translate
 from recovery.storage.callers.execution_options import set_plain_options
 
 
-class ReceiptRepository(RepositoryBase):
-    """Stores the receipts of replies and events in your transaction, so that each takes effect once."""
+class ReceiptMethods(MethodsBase):
+    """The methods of `ReceiptRepository`, which a `Receiver` has too."""
 
     def accept(
         self, reply_id: str, payload: str, apply: Apply | None = None, *, consumer: str | None = None
@@ -57,14 +57,18 @@ class ReceiptRepository(RepositoryBase):
         return self._units.read(lambda unit: EffectSql(unit).effect_count())
 
 
+class ReceiptRepository(ReceiptMethods, RepositoryBase):
+    """Stores the receipts of replies and events in your transaction, so that each takes effect once."""
+
+
 class AsyncReceiptRepository(AsyncRepositoryBase):
     """The asyncio version of `ReceiptRepository`. Its `apply` callback is a plain function, and gets a `Connection`."""
 
     _sync_class = ReceiptRepository
 
-    accept = awaited(ReceiptRepository.accept)
-    seen = awaited(ReceiptRepository.seen)
-    effect_count = awaited(ReceiptRepository.effect_count)
+    accept = awaited(ReceiptMethods.accept)
+    seen = awaited(ReceiptMethods.seen)
+    effect_count = awaited(ReceiptMethods.effect_count)
 
 
 def check_apply(apply: object) -> None:

@@ -1,0 +1,244 @@
+"""A pool's job and a call of `asyncio.to_thread` stop with their task (clause 4.13)."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextvars import copy_context
+
+import pytest
+
+import recovery
+from recovery import App, handlers
+from recovery.handlers import Stopped, raise_if_interrupted
+from recovery.model.running import running
+from recovery.worker import EmbeddedWorker, Worker
+from tests.plugins.commands import wait_for
+
+TIMEOUT_SECONDS = 10
+
+
+@pytest.fixture
+def shop(open_queue):
+    return open_queue(principal="shop")
+
+
+@pytest.fixture
+def app():
+    return App()
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(4) as executor:
+        yield executor
+
+
+@pytest.fixture
+def run(shop, app):
+    """Sends a function, runs it outside the main thread, where no signal arrives, and returns its task."""
+
+    def send_and_run(function, **options):
+        task_id = shop.send(function.using(**options).message()).task_id
+        with ThreadPoolExecutor(1) as thread:
+            assert thread.submit(Worker(shop, app).step).result()
+        return shop.task(task_id)
+
+    return send_and_run
+
+
+@pytest.fixture
+def task(app):
+    return app.task(timeout_seconds=TIMEOUT_SECONDS, max_attempts=1)
+
+
+@pytest.fixture
+def time_out(clock):
+    """Lets the running task time out, without telling its code."""
+
+    def advance():
+        clock.advance(TIMEOUT_SECONDS + 1)
+        wait_for(lambda: running.get().attempt.interruption)
+
+    return advance
+
+
+def stops():
+    """Ask twice, and return whether the first call has raised. The second must not, because it is a cleanup."""
+    try:
+        raise_if_interrupted()
+    except Stopped:
+        raise_if_interrupted()
+        return True
+    return False
+
+
+def stops_after(event):
+    assert event.wait(30)
+    return stops()
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_4_13_each_job_and_the_handler_get_their_own_interruption(run, task, pool, time_out, has_context):
+    answers = []
+
+    @task
+    def work():
+        time_out()
+        jobs = [pool.submit(copy_context().run, stops) if has_context else pool.submit(stops) for _ in range(3)]
+        answers.extend(job.result() for job in jobs)
+        answers.append(stops())
+
+    assert run(work).state == "failed"
+    assert answers == [True] * 4
+
+
+@pytest.mark.parametrize(("job", "state"), [(stops, "failed"), (int, "done")])
+def test_4_13_a_late_result_counts_only_if_no_job_was_stopped(run, task, pool, time_out, job, state):
+    @task
+    def work():
+        time_out()
+        wait([pool.submit(job)])
+
+    assert run(work).state == state
+
+
+@pytest.mark.parametrize("is_stopped_in_job", [False, True])
+def test_4_13_a_cleanup_after_the_interruption_runs_to_its_end(run, task, pool, time_out, is_stopped_in_job):
+    answers = []
+
+    def clean_up():
+        answers.append(stops())
+        answers.append(pool.submit(stops).result())
+
+    @task
+    def work():
+        time_out()
+        try:
+            pool.submit(raise_if_interrupted).result() if is_stopped_in_job else raise_if_interrupted()
+        finally:
+            pool.submit(clean_up).result()
+            answers.append(stops())
+
+    assert run(work).state == "failed"
+    assert answers == [False] * 3
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_4_13_a_job_that_outlives_its_attempt_goes_on(run, task, pool, time_out, has_context, caplog):
+    """The first task may happen to start an uploader that serves the whole process."""
+    has_ended, jobs = threading.Event(), []
+
+    @task
+    def work():
+        arguments = [copy_context().run, stops_after] if has_context else [stops_after]
+        jobs.append(pool.submit(*arguments, has_ended))
+        time_out()
+        raise_if_interrupted()
+
+    assert run(work).state == "failed"
+    has_ended.set()
+    assert jobs[0].result() is False
+    assert "Warning" not in caplog.text
+
+
+def test_5_15_a_job_for_which_its_task_waits_is_stopped(run, task, pool, clock):
+    """A task with a key stays running until its jobs have ended, although its coroutine was cancelled."""
+    jobs = []
+
+    def job():
+        clock.advance(TIMEOUT_SECONDS + 1)
+        wait_for(lambda: running.get().attempt.ending)
+        return stops()
+
+    @task
+    async def work():
+        jobs.append(pool.submit(job))
+        await asyncio.Event().wait()
+
+    assert run(work, key="report").state == "failed"
+    assert jobs[0].result() is True
+
+
+def test_4_13_a_job_is_stopped_during_the_failure_hooks_but_not_theirs(app, run, task, pool, time_out):
+    is_in_hook, jobs, answers = threading.Event(), [], []
+
+    @app.on_failure
+    def report(error, claim):
+        is_in_hook.set()
+        answers.extend([jobs[0].result(), pool.submit(stops).result(), stops()])
+
+    @task
+    def work():
+        jobs.append(pool.submit(stops_after, is_in_hook))
+        time_out()
+        raise_if_interrupted()
+
+    run(work)
+    assert answers == [True, False, False]
+
+
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_4_13_calls_of_to_thread_are_stopped_after_their_attempt(shop, app, task, clock, has_hook):
+    """They keep the claim. Their exception ends the asyncio tasks that await them, and not the application's loop."""
+    has_ended, have_begun, calls, task_ids = threading.Event(), threading.Barrier(2), [], []
+    if has_hook:
+        app.on_failure(lambda error, claim: None)
+
+    def export():
+        if have_begun.wait(30) == 0:
+            clock.advance(TIMEOUT_SECONDS + 1)
+        assert has_ended.wait(30)
+        try:
+            raise_if_interrupted()
+        except Stopped:
+            task_ids.append(recovery.current_claim().task_id)
+            raise
+
+    @task
+    async def work():
+        calls.extend(asyncio.create_task(asyncio.to_thread(export)) for _ in range(2))
+        await asyncio.wait(calls)
+
+    async def main():
+        await Worker(shop, app).run_async(once=True)
+        has_ended.set()
+        await asyncio.wait(calls)
+
+    task_id = shop.send(work.message()).task_id
+    asyncio.run(main())
+    assert task_ids == [task_id] * 2
+    assert all(call.cancelled() for call in calls)
+
+
+def test_4_13_a_cleanup_in_to_thread_runs_to_its_end(run, task, clock):
+    answers = []
+
+    @task
+    async def work():
+        clock.advance(TIMEOUT_SECONDS + 1)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            answers.append(await asyncio.to_thread(stops))
+
+    assert run(work).state == "failed"
+    assert answers == [False]
+
+
+def test_4_39_progress_stops_the_job_of_a_cancelled_task(database_url, pool):
+    app, jobs = App(url=database_url, principal="shop"), []
+
+    def job():
+        wait_for(lambda: running.get().attempt.interruption)
+        handlers.progress("busy")
+
+    @app.task(claim=True)
+    def export(claim):
+        jobs.append(pool.submit(job))
+        app.get_queue().cancel(claim.task_id)
+        wait(jobs)
+
+    export.send()
+    with EmbeddedWorker(app):
+        wait_for(lambda: jobs and jobs[0].done())
+    assert type(jobs[0].exception()) is Stopped
