@@ -1,6 +1,7 @@
 """What counts as a step's input, and which changes to it a replay restores (clauses 11.25 and 11.37)."""
 
 import base64
+import logging
 import threading
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
@@ -14,7 +15,7 @@ from pydantic import BaseModel, HttpUrl, SecretStr, create_model
 
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable, run_request
-from tests.plugins.steps import app_of, run_to_end, started
+from tests.plugins.steps import app_of, attention, run_to_end, started
 
 
 @pytest.fixture
@@ -263,3 +264,63 @@ def test_11_37_a_step_with_lost_changes_keeps_the_keys_of_its_result(queue):
     task = run_to_end(queue, app)
     assert "repeats these steps" in str(queue.retry_warnings([task.task_id]))
     assert run_to_end(queue, app, task.task_id, keep_steps=True).result == [7]
+
+
+LOG = logging.getLogger("shop")
+
+
+def redeem(cart):
+    cart.cents -= 10
+
+
+@pytest.mark.parametrize(
+    ("make", "step"),
+    [
+        (lambda _: Plain(cents=100, log=LOG), redeem),
+        (lambda _: Plain(cents=100, log=logging.LoggerAdapter(LOG, {"cart": 7}), token="marked-value"), redeem),
+        (lambda _: Plain(cents=100, rules=[Plain(log=LOG)]), redeem),
+        (lambda _: Plain(log=LOG, cart=Plain(cents=100)), lambda order: redeem(order.cart)),
+        (lambda _: Plain(log=LOG, lines=[]), lambda cart: cart.lines.append("voucher")),
+        (lambda _: Job(LOG), lambda job: setattr(job, "cents", 90)),
+        (
+            lambda _: (Plain(log=LOG, cents=100), Plain(log=LOG)),
+            lambda pair: [redeem(pair[0]), setattr(pair[1], "token", "marked-value")],
+        ),
+    ],
+    ids=["logger", "adapter", "inner logger", "inner object", "list", "dataclass", "beside a login"],
+)
+def test_11_37_a_logger_does_not_hide_a_change(queue, make, step):
+    task = ending(queue, make, step)
+    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
+
+
+@pytest.mark.parametrize(
+    ("make", "step"),
+    [
+        (lambda run: Plain(log=LOG, request=run), lambda client: client.log.info("Paid.")),
+        (lambda _: Plain(log=LOG, token=None), lambda client: vars(client).update(token="marked-value", expires_at=9)),
+        (lambda _: Plain(log=LOG, headers={}), lambda client: client.headers.update(Authorization="marked-value")),
+        (lambda _: Plain(log=LOG, login=Plain()), lambda client: setattr(client.login, "_token", "marked-value")),
+        (lambda _: Plain(log=LOG, calls=[]), lambda client: [client.connect(), client.calls.append(1)]),
+        (lambda _: Plain(log=None), lambda cart: setattr(cart, "log", LOG)),
+    ],
+    ids=["request id", "token", "header", "inner token", "connection", "new logger"],
+)
+def test_11_37_a_client_with_a_logger_may_log_in(queue, make, step):
+    assert ending(queue, make, step).state == "done"
+
+
+@pytest.mark.parametrize(("is_same_client", "needs_attention"), [(True, False), (False, True)])
+def test_11_25_a_polling_loop_may_pass_its_client_again(queue, is_same_client, needs_attention):
+    answers = iter([False, False, True])
+    client = threading.Lock()
+
+    def is_ready(_):
+        return next(answers)
+
+    def handler(_, task):
+        while not task.once(is_ready, {"client": client if is_same_client else threading.Lock(), "job": 7}):
+            task.sleep(0)
+
+    assert run_to_end(queue, app_of(request=handler)).state == "done"
+    assert ("steps_differ" in attention(queue)) == needs_attention
