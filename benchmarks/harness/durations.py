@@ -14,6 +14,8 @@ ROUND_SECONDS = {
     "same-handler": (0, 240),
     "fleet": (0, 300),
     "peers": (90, 180),
+    "sending": (60, 150),
+    "send-cost": (30, 120),
     "shapes": (90, 180),
 }
 """Roughly how long one round with the usual sizes takes on two cores: on SQLite, and on PostgreSQL."""

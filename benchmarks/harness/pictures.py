@@ -91,6 +91,7 @@ BARS = {
     "storage": ("bytes_per_task", "{database}", "Bytes that a finished task takes"),
     "purge": ("ratio", "purge", "{database}: tasks deleted in the time that it takes to end one"),
     "sending": ("tasks_enqueued_per_second", "{queue}", "{database}: tasks sent per second, {callers} at a time"),
+    "send-cost": ("cpu_us_per_message", "{queue}", "{driver}, sends: {sends}: CPU microseconds for each message"),
     "senders": ("tasks_sent_per_second", "{processes} processes", "{database}: tasks sent per second"),
     "latency": ("median_ms", "{queue}", "{database}: ms from send to the handler (median)"),
     "waiting": ("tasks_per_second", "{queue}", "{database}: plain tasks per second, --slots {slots}"),
@@ -360,7 +361,7 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
     panels = _grouped(points, title)
     heights = [len(own) for own in panels.values()]
     figure.set_size_inches(8, 0.28 * sum(heights) + 0.5 * len(heights))
-    same_scale = column != BARS["peers"][0]  # One slot would vanish beside 500.
+    same_scale = column not in (BARS["peers"][0], BARS["send-cost"][0])  # The small values would vanish.
     subplots = figure.subplots(len(heights), squeeze=False, sharex=same_scale, height_ratios=heights)[:, 0]
     for axes, (heading, own) in zip(subplots, panels.items(), strict=True):
         ranked = own[::-1] if column == "ratio" else sorted(own, key=lambda point: point[column])

@@ -30,6 +30,7 @@ from workloads import (
     FILL_ORDERS,
     INSERT_ORDER,
     UNCONFIRMED_ORDERS,
+    arguments_of,
     backlog_size,
     count_task,
     in_processes,
@@ -37,6 +38,7 @@ from workloads import (
     measure_backlog,
     measure_fleet,
     measure_requests,
+    measure_sends,
 )
 
 
@@ -72,6 +74,25 @@ def enqueue(url, tasks, callers):
             )
 
     return uvloop.run(run())
+
+
+def send_cost(url, tasks, driver):
+    def payload(number):
+        return json.dumps(arguments_of(number)).encode()
+
+    def send(number):
+        return queries.enqueue("notify", payload(number))
+
+    def send_all(numbers):
+        return queries.enqueue(["notify"] * len(numbers), [payload(number) for number in numbers], [0] * len(numbers))
+
+    async def commit(send, items):
+        async with connection.transaction():
+            for item in items:
+                await send(item)
+
+    with sender(url) as (run, connection, queries):
+        yield from measure_sends(lambda send, items: run(commit(send, items)), send, send_all, tasks)
 
 
 def process(url, tasks, batch, limit, handler_ms, pooled):

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import procrastinate
 import sqlalchemy as sa
 from driver import counter, serving
+from session_senders import transactions
 from sqlalchemy.orm import sessionmaker
 from workloads import (
     CONFIRM_ORDER,
@@ -13,6 +14,7 @@ from workloads import (
     FILL_ORDERS,
     INSERT_ORDER,
     UNCONFIRMED_ORDERS,
+    arguments_of,
     backlog_size,
     count_task,
     in_processes,
@@ -20,6 +22,7 @@ from workloads import (
     measure_backlog,
     measure_fleet,
     measure_requests,
+    measure_sends,
 )
 
 POOL = {"min_size": 1, "max_size": 4}
@@ -92,6 +95,20 @@ def web_requests(url, tasks, uses_session):
     with sender(url) as app:
         app.connector.execute_query(CREATE_ORDERS)
         yield from measure_requests(request, tasks)
+
+
+def send_cost(url, tasks, driver):
+    def task_in(session):
+        return app.configure_task("notify", connection=session.connection().connection.driver_connection)
+
+    def send(session, number):
+        task_in(session).defer(**arguments_of(number))
+
+    def send_all(session, numbers):
+        task_in(session).batch_defer(*map(arguments_of, numbers))
+
+    with sender(url) as app, transactions(url, driver) as commit:
+        yield from measure_sends(commit, send, send_all, tasks)
 
 
 def fleet(url, processes, queues, **sizes):

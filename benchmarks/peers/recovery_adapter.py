@@ -25,13 +25,15 @@ from workloads import (
     FILL_ORDERS,
     INSERT_ORDER,
     UNCONFIRMED_ORDERS,
+    arguments_of,
     backlog_size,
     measure_backlog,
     measure_fleet,
     measure_requests,
+    measure_sends,
 )
 
-from recovery import AuthContext, Envelope, Queue, migrate, open_engine
+from recovery import App, AuthContext, Envelope, Queue, migrate, open_engine
 
 SENDER = "benchmark"
 IDLE_SECONDS = 5.0
@@ -76,6 +78,26 @@ def work(handler, slots=1, tasks=0, handler_ms=0, prefetch=0):
 def enqueue(url, tasks, callers):
     with opened(url) as queue:
         return in_threads(lambda number: queue.send("default", {"number": number}), tasks, callers)
+
+
+def send_cost(url, tasks, driver):
+    from session_senders import transactions
+
+    migrate(url)
+    app = App(url=url, principal=SENDER)
+    queue = app.get_queue()
+
+    @app.task
+    def notify(order_id: int, event: str) -> None: ...
+
+    def send(session, number):
+        return notify.on(session).send(**arguments_of(number))
+
+    def send_all(session, numbers):
+        return queue.on(session).send_all([notify.message(**arguments_of(number)) for number in numbers])
+
+    with transactions(url, driver) as commit:
+        yield from measure_sends(commit, send, send_all, tasks)
 
 
 def process(url, tasks, handler=None, slots=1, handler_ms=0, prefetch=0):

@@ -1,6 +1,7 @@
-"""What the scenarios `example` and `fleet` do with every queue. The adapters supply the workers and the sends."""
+"""What the scenarios `example`, `fleet` and `send-cost` do with every queue. The adapters supply workers and sends."""
 
 import itertools
+import math
 import multiprocessing.connection
 import random
 import signal
@@ -9,7 +10,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 from driver import (  # type: ignore[import-not-found]
     COUNTED,
@@ -43,6 +46,9 @@ BURST_HOLD_SECONDS = 1.0
 """How long each task of a burst occupies its slot, so that one worker cannot start them all."""
 SETTLE_SECONDS = 0.5
 POLL_SECONDS = 0.05
+SEND_TURNS = 5
+SINGLE_SENDS_SHARE = 0.05
+"""How many transactions with one send a turn has, as a share of the messages in a large transaction."""
 
 Results = Iterator[dict[str, float]]
 
@@ -70,10 +76,14 @@ def measure_backlog(
     """Time a worker whose handler calls `count_task`, and wait until it has confirmed every order."""
     worker.wait_until(marks, POLL_SECONDS)
     yield {}
+    cpu_before = worker.cpu_seconds() if find_spec("psutil") else None
     Path("go-1").touch()
     worker.wait_until(lambda: len(marks()) == 3, POLL_SECONDS)
     _, started, ended = marks()
-    yield {"tasks_per_second": tasks / (ended - started), COUNTED: tasks}
+    figures = {"tasks_per_second": tasks / (ended - started)}
+    if cpu_before is not None:
+        figures["worker_cpu_us_per_task"] = 1e6 * (worker.cpu_seconds() - cpu_before) / tasks
+    yield {**figures, COUNTED: tasks}
     Path("go-3").touch()
     worker.wait_until(lambda: not count_unconfirmed(), POLL_SECONDS)
     if counts_connections:
@@ -95,6 +105,35 @@ def measure_requests(request: Callable[[int, bool], object], tasks: int) -> Resu
         yield {}
         make_requests(tasks, sends)
         yield {"sends_per_request": int(sends), COUNTED: tasks}
+
+
+def arguments_of(number: int) -> dict[str, object]:
+    """The arguments of a message in `send-cost`."""
+    return {"order_id": number, "event": "order.confirmed"}
+
+
+def measure_sends(
+    commit: Callable[[Any, Sequence[Any]], object], send: object, send_all: object, tasks: int
+) -> Iterator[dict[str, object]]:
+    """Measure this process's CPU time for each message. `commit(send, items)` sends each item, in one transaction."""
+
+    def singly(numbers: range) -> None:
+        for number in numbers:
+            commit(send, [number])
+
+    kinds: dict[str, tuple[Callable[[range], object], int]] = {
+        "1": (singly, math.ceil(tasks * SINGLE_SENDS_SHARE)),
+        f"{tasks:,} one by one": (lambda numbers: commit(send, numbers), tasks),
+        f"{tasks:,} at once": (lambda numbers: commit(send_all, [numbers]), tasks),
+    }
+    for sends, (run, count) in kinds.items():
+        run(range(min(count, WARM_UP_REQUESTS)))
+        seconds = []
+        for _ in range(SEND_TURNS):
+            started = time.process_time()
+            run(range(count))
+            seconds.append(time.process_time() - started)
+        yield {"sends": sends, "cpu_us_per_message": 1e6 * statistics.median(seconds) / count}
 
 
 def in_processes(count: int, work: Callable[[], object]) -> None:

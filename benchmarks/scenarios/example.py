@@ -16,6 +16,8 @@ BeanQueue runs the tasks of a batch one after the other in one transaction, whic
 The ratio is the speed of the first row of a group divided by that of another row. It is the median of the rounds'
 ratios, and so can differ from the ratio of the rates in the table.
 
+The CPU time is that of the worker's processes, in microseconds, without the PostgreSQL server.
+
 A proxy counts the round trips in a separate run. Those of a send are what it adds to a request that stores an order in
 a transaction. Connections are those that the worker has open after the backlog.
 """

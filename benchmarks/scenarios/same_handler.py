@@ -79,7 +79,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         if missing := [name for name in LIBRARIES[handler] if find_spec(name) is None]:
             say(f"The handler with an {handler} is left out. To measure it: pip install {' '.join(missing)}")
             continue
-        if "asyncpg" in LIBRARIES[handler] and (refusal := _refusal_of_asyncpg(database)):
+        if "asyncpg" in LIBRARIES[handler] and (refusal := refusal_of_asyncpg(database)):
             say(f"The handler with an {handler} is left out, because asyncpg cannot use this URL: {refusal}")
             continue
         for rows in groups:
@@ -90,7 +90,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
             yield from with_ratios([default, compared], "tasks_per_second")
 
 
-def _refusal_of_asyncpg(database: Database) -> str | None:
+def refusal_of_asyncpg(database: Database) -> str | None:
     """Return why asyncpg cannot connect, if so. It does not know all of libpq's parameters."""
 
     async def connect(url: str) -> None:

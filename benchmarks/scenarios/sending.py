@@ -15,6 +15,8 @@ from ..harness.measure import Point, Sizes
 from ..peers import queues
 from ..peers.queues import Row, compare
 
+OPENING = "send-cost"
+"""The scenario with which the report begins."""
 ROWS = (
     Row("recovery", "recovery", queues.RECOVERY),
     Row("earlier", "recovery {earlier}", queues.EARLIER),

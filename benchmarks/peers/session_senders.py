@@ -1,0 +1,58 @@
+"""Transactions of a SQLAlchemy session on each driver, for the scenario `send-cost`."""
+
+import asyncio
+from contextlib import contextmanager
+
+import sqlalchemy as sa
+from sqlalchemy.orm import sessionmaker
+
+DRIVER_NAMES = {
+    "sqlite3": "sqlite",
+    "aiosqlite": "sqlite+aiosqlite",
+    "psycopg": "postgresql+psycopg",
+    "async psycopg": "postgresql+psycopg_async",
+    "psycopg2": "postgresql+psycopg2",
+    "asyncpg": "postgresql+asyncpg",
+}
+
+
+@contextmanager
+def transactions(url, driver):
+    """Yield a function that calls `send(session, item)` for each item, and commits. It awaits what is async."""
+    parsed = sa.make_url(url).set(drivername=DRIVER_NAMES[driver])
+    with _async_transactions(url, parsed) if parsed.get_dialect().is_async else _plain_transactions(parsed) as commit:
+        yield commit
+
+
+@contextmanager
+def _plain_transactions(parsed):
+    engine = sa.create_engine(parsed)
+    new_session = sessionmaker(engine)
+
+    def commit(send, items):
+        with new_session.begin() as session:
+            for item in items:
+                send(session, item)
+
+    yield commit
+    engine.dispose()
+
+
+@contextmanager
+def _async_transactions(url, parsed):
+    from driver import connect_asyncpg
+    from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+
+    # asyncpg does not take libpq's parameters as keywords.
+    options = {"async_creator": lambda: connect_asyncpg(url)} if parsed.get_driver_name() == "asyncpg" else {}
+    engine = create_async_engine(parsed, **options)
+    new_session = async_sessionmaker(engine)
+
+    async def commit(send, items):
+        async with new_session.begin() as session:
+            for item in items:
+                await send(session, item)
+
+    with asyncio.Runner() as runner:
+        yield lambda send, items: runner.get_loop().run_until_complete(commit(send, items))
+        runner.run(engine.dispose())
