@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -106,7 +106,6 @@ def retry(
     and the other filters: recovery retry --state failed --since 1h
     """
     _check_retry_selection(task_id, wanted, skip_unknown=skip_unknown, keep_steps=keep_steps)
-    options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue, reading(Reading.EXCERPTS):
         if task_id is not None:
             explanation = explain_or_exit(queue, task_id)
@@ -126,7 +125,6 @@ def retry(
             warn_before_retry(queue, names, from_start=from_start)
             confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
-        options["despite_cleanup"] = despite_cleanup
         if now:
             warn_of_pauses(queue)
 
@@ -135,9 +133,28 @@ def retry(
                 yield run_now(queue, batch[0], names[batch[0]], by, why, as_json=as_json)
                 return
             if task_id is None:
-                acks = queue.retry_batch(batch, by, why, only_named=True, **options)
+                acks = queue.retry_batch(
+                    batch,
+                    by,
+                    why,
+                    expires_in=expires_in,
+                    from_start=from_start,
+                    despite_cleanup=despite_cleanup,
+                    only_named=True,
+                    budget_usd=budget_usd,
+                )
             else:
-                acks = [queue.retry(batch[0], by, why, keep_steps=keep_steps, **options)]
+                retried = queue.retry(
+                    batch[0],
+                    by,
+                    why,
+                    expires_in=expires_in,
+                    from_start=from_start,
+                    keep_steps=keep_steps,
+                    despite_cleanup=despite_cleanup,
+                    budget_usd=budget_usd,
+                )
+                acks = [retried]
             for old_id, ack in zip(batch, acks, strict=True):
                 if isinstance(ack, RecoveryError):
                     yield ack

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -51,9 +51,17 @@ def create(
     """
     if not (send or work or operate or answer):
         raise typer.BadParameter("Give the token a permission: --send QUEUE, --work QUEUE, --answer or --operate.")
-    rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer, "rate": rate}
     with database.open() as queue:
-        print(queue.create_token(name, operates=operate, expires_in=expires, **rights))
+        token = queue.create_token(
+            name,
+            sends_to=send or (),
+            works_on=work or (),
+            answers=answer,
+            operates=operate,
+            rate=rate,
+            expires_in=expires,
+        )
+        print(token)
 
 
 @tokens.command("list", cls=SchemaCommand)
