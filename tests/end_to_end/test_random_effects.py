@@ -27,6 +27,7 @@ def live_through(seeds, new_migrated):
 
 
 @pytest.mark.slow
+@pytest.mark.every_case
 def test_11_no_effect_repeats_comes_early_or_is_missing(new_migrated):
     events = live_through(range(8), new_migrated)
     assert all(events[name] for name in ("retry", "restore", "deploy", "is stopped", "is cancelled", "doctor"))

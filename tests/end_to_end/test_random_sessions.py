@@ -268,6 +268,7 @@ class World:
 @pytest.mark.parametrize(("seed", "count"), [(0, 30), *new_seeds(1, 400)])
 @pytest.mark.parametrize("slots", [1, 3])
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.every_case
 def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slots, seed, count, caplog):
     warn_once.cache_clear()
     queue, chance = open_queue(principal="shop", busy_seconds=60), random.Random(f"{seed} {kind} {slots}")

@@ -130,6 +130,7 @@ def test_16_1_a_cost_never_falls_and_needs_a_claim(remote, shop, api):
     assert (shop.task(task_id).cost_usd, shop.task(task_id).unknown_cost_runs) == (2, 0)
 
 
+@pytest.mark.every_case
 def test_16_4_once_the_budget_is_spent_no_task_of_the_request_begins(either, shop):
     root = either.send("default", {}, budget_usd=1).task_id
     claim = either.claim("w")

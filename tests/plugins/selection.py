@@ -23,7 +23,7 @@ NEVER_QUICK = ("agents",)
 QUICK_WITH_EVERY_CASE = ("migrations", "repositories/races")
 QUICK_ON_EACH_DATABASE = ("contract",)
 CI_WITH_EVERY_CASE = ("backends", "compat", "contract", "docs", "migrations", "privacy", "repositories")
-CI_ON_EACH_DATABASE = ("worker/sessions",)
+CI_ON_EACH_DATABASE = ("storage", "worker/sessions")
 
 
 def pytest_addoption(parser):

@@ -117,6 +117,7 @@ def test_4_26_a_lease_that_ends_during_the_transaction_is_resumed(shop, clock):
 
 
 @pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
+@pytest.mark.every_case
 def test_4_26_nothing_is_committed_after_a_timeout_that_the_function_ignores(shop, clock):
     @shop.task(timeout_seconds=1, max_attempts=1)
     def reward(session):
