@@ -1,0 +1,157 @@
+"""`get` applies its loader options to an object that the session has kept from an ended transaction (clause 4.26)."""
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    joinedload,
+    lazyload,
+    mapped_column,
+    relationship,
+    scoped_session,
+    selectinload,
+    sessionmaker,
+    with_loader_criteria,
+)
+
+from recovery.testing import run_claimable
+from tests.worker.sessions.shop import plain
+from tests.worker.sessions.shop import shop as shop
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Line(Base):
+    __tablename__ = "lines"
+    price: Mapped[int] = mapped_column(primary_key=True)
+    order_id: Mapped[int] = mapped_column(sa.ForeignKey("orders.id"))
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    state: Mapped[str] = mapped_column(default="new")
+    lines: Mapped[list[Line]] = relationship(order_by=Line.price)
+
+
+CHEAP = {
+    "selectinload": selectinload(Order.lines.and_(Line.price < 50)),
+    "joinedload": joinedload(Order.lines.and_(Line.price < 50)),
+    "lazyload": lazyload(Order.lines.and_(Line.price < 50)),
+    "criteria": with_loader_criteria(Line, Line.price < 50),
+}
+EARLIER = {
+    "none": [],
+    "all lines": [selectinload(Order.lines)],
+    "other lines": [selectinload(Order.lines.and_(Line.price > 50))],
+    "other criteria": [with_loader_criteria(Line, Line.price > 50)],
+}
+
+
+@pytest.fixture(autouse=True)
+def _order(shop):
+    Base.metadata.create_all(shop.engine)
+    with sessionmaker(shop.engine).begin() as session:
+        session.add(Order(id=1, lines=[Line(price=price) for price in (10, 20, 90)]))
+
+
+def prices(order):
+    return [line.price for line in order.lines]
+
+
+@plain
+@pytest.mark.parametrize("earlier", EARLIER)
+def test_4_26_get_after_a_close_applies_its_options_and_not_earlier_ones(shop, earlier):
+    @shop.task()
+    def refund(session, option):
+        order = session.get(Order, 1, options=EARLIER[earlier])
+        session.close()
+        assert session.get(Order, 1, options=[CHEAP[option]]) is order
+        return prices(order)
+
+    assert {option: shop.run(refund.message(option)).result for option in CHEAP} == {key: [10, 20] for key in CHEAP}
+
+
+def test_4_26_get_after_a_close_loads_eagerly_so_that_a_coroutine_needs_no_lazy_load(shop):
+    @shop.task()
+    def total(session):
+        order = session.get(Order, 1)
+        session.close()
+        session.get_one(Order, 1, options=[selectinload(Order.lines)])
+        return len(vars(order)["lines"])
+
+    assert shop.run(total.message()).result == 3
+
+
+@plain
+@pytest.mark.filterwarnings("ignore::sqlalchemy.exc.LegacyAPIWarning")
+@pytest.mark.parametrize("case", ["changed", "changed without autoflush", "read again", "locked", "legacy query"])
+def test_4_26_the_options_apply_whatever_has_happened_since_the_close(shop, case):
+    @shop.task()
+    def refund(session, option):
+        order = session.get(Order, 1)
+        session.close()
+        session.autoflush = case != "changed without autoflush"
+        if case.startswith("changed"):
+            order.state = option
+        if case == "read again":
+            session.get(Order, 1)
+        if case == "legacy query":
+            session.query(Order).options(CHEAP[option]).get(1)
+        else:
+            session.get(Order, 1, options=[CHEAP[option]], with_for_update={"of": Order} if case == "locked" else None)
+        return [prices(order), order.state]
+
+    for option in CHEAP:
+        assert shop.run(refund.message(option)).result == [[10, 20], option if case.startswith("changed") else "new"]
+
+
+@plain
+def test_4_26_the_options_that_a_listener_adds_still_apply(shop):
+    @sa.event.listens_for(shop.app.session, "do_orm_execute")
+    def hide_a_line(execution):
+        if execution.is_select and not (execution.is_relationship_load or execution.is_column_load):
+            execution.statement = execution.statement.options(with_loader_criteria(Line, Line.price != 10))
+
+    @shop.task()
+    def refund(session):
+        order = session.get(Order, 1)
+        session.close()
+        session.get(Order, 1, options=[CHEAP["criteria"]])
+        return prices(order)
+
+    assert shop.run(refund.message()).result == [20]
+
+
+@plain
+def test_4_26_a_second_get_sends_no_query_and_a_deleted_row_is_not_found(shop):
+    @shop.task()
+    def refund(session):
+        order = session.get(Order, 1, options=[selectinload(Order.lines)])
+        line = order.lines[0]
+        session.close()
+        with shop.engine.begin() as connection:
+            connection.execute(sa.delete(Line).filter_by(price=line.price))
+        assert session.get(Line, 10, options=[lazyload("*")]) is None
+        session.get(Order, 1, options=[CHEAP["selectinload"]])
+        queries = []
+        sa.event.listen(session, "do_orm_execute", queries.append)
+        return [prices(session.get(Order, 1, options=[CHEAP["selectinload"]])), len(queries)]
+
+    assert shop.run(refund.message()).result == [[20], 0]
+
+
+@plain
+def test_4_25_get_applies_its_options_to_a_row_that_a_helper_has_cached(shop):
+    db = scoped_session(sessionmaker(shop.engine), scopefunc=lambda: None)
+    cache = []
+    remember = shop.app.task(lambda: cache.append(db.get(Order, 1)), name="remember")
+    refund = shop.app.task(lambda: prices(db.get(Order, 1, options=[CHEAP["selectinload"]])), name="refund")
+    shop.queue.send(remember.message())
+    task_id = shop.queue.send(refund.message()).task_id
+    run_claimable(shop.queue, shop.app)
+    db.remove()
+    assert shop.queue.task(task_id).result == [10, 20]
