@@ -33,6 +33,19 @@ class LookupSql(Sql):
         row = self.stored(task_id, excerpts=wants_excerpts())
         return None if row is None else self.with_retries([as_task(row)])[0]
 
+    def current_task(self, task_id: str) -> Task | None:
+        """Return the task that now stands for this one, or None if either is unknown."""
+        next_id = task_id
+        while (row := self.stored(next_id, excerpts=True)) is not None:
+            row = self.latest_retry(row, excerpts=True)
+            if row.superseded_by is not None:
+                next_id = row.superseded_by
+            elif row.has_excerpt:
+                return self.task(row.task_id)
+            else:
+                return as_task(row)
+        return None
+
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
         """Return a task if it has ended, or None if it is still open. For a retried task, use its latest retry.
 

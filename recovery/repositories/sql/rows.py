@@ -144,6 +144,7 @@ class StoredTaskRow(NamedTaskRow):
     priority: int
     received_at: float
     key_taken_at: float | None
+    superseded_by: str | None
     parent: int | None
     root: int | None
     parent_id: str | None
