@@ -5,10 +5,10 @@ import time
 import uuid
 
 import sqlalchemy as sa
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker, validates
 
 import recovery
-from recovery.integrations.outgoing_webhooks import new_secret, post_webhook
+from recovery.integrations.outgoing_webhooks import check_webhook_url, new_secret, post_webhook
 
 engine = recovery.open_engine(os.environ.get("RELAY_DATABASE", "sqlite:///relay.db"), create=True)
 Session = sessionmaker(engine)
@@ -32,6 +32,10 @@ class Endpoint(Base):
     is_enabled: Mapped[bool] = mapped_column(default=True)
     failing_since: Mapped[float | None] = mapped_column(sa.Double)
 
+    @validates("url")
+    def check_url(self, _, url: str) -> str:
+        return check_webhook_url(url)  # Its error is a ValueError, whose text you can show to the customer.
+
 
 class Event(Base):
     __tablename__ = "events"
@@ -50,14 +54,21 @@ class Attempt(Base):
     response: Mapped[str]
 
 
+@app.on_start
+def limit_each_endpoint() -> None:
+    queue = app.get_queue()
+    limits = {status.queue: status.limit for status in queue.queues(with_ended=False) if status.limit}
+    if "webhooks" not in limits or limits["webhooks"].per_tenant is None:  # Keep an operator's own number.
+        queue.limit("webhooks", per_tenant=2)
+
+
 def publish(session, customer_id: int, kind: str, data: dict) -> None:
     """Call this in the transaction that makes the change."""
     event = Event(body=json.dumps({"type": kind, "data": data}))
     session.add(event)
     session.flush()
-    subscribers = sa.select(Endpoint.id).filter_by(customer_id=customer_id, is_enabled=True)
-    for endpoint_id in session.scalars(subscribers).all():
-        deliver.on(session).send(endpoint_id, event.id)
+    subscribers = session.scalars(sa.select(Endpoint.id).filter_by(customer_id=customer_id, is_enabled=True)).all()
+    app.get_queue().on(session).send_all([deliver.message(endpoint_id, event.id) for endpoint_id in subscribers])
 
 
 def disable(session, endpoint_id: int) -> None:
@@ -117,4 +128,3 @@ def track_health(session, endpoint_id: int, has_failed: bool) -> float:
 if __name__ == "__main__":
     recovery.migrate(engine.url)
     Base.metadata.create_all(engine)
-    app.get_queue().limit("webhooks", per_tenant=2)

@@ -10,21 +10,26 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, ip_address, ip_network
-from typing import Final
+from typing import Final, TypeAlias
 from urllib.parse import unquote
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.util import Url
+from urllib3.util import Url, parse_url
 from urllib3.util.ssl_ import create_urllib3_context
 
 from recovery.remote.connections import RETRY_AFTER_SECONDS_MAX, retry_after_seconds
 
+Response: TypeAlias = "http.client.HTTPResponse | urllib3.HTTPResponse"
+
 BODY_BYTES_MAX: Final = 1_024
 PORTS: Final = {"http": 80, "https": 443}
+VISIBLE_ASCII: Final = re.compile(rb"[!-~]+")
+DOUBLE_ESCAPE: Final = re.compile(r"%25(?=[0-9A-Fa-f]{2})")
 GLOBAL_UNICAST: Final = ip_network("2000::/3")
 NAT64: Final = ip_network("64:ff9b::/96")
 NOT_PUBLIC: Final = (
@@ -40,6 +45,25 @@ NOT_PUBLIC: Final = (
 
 class NoPublicAddress(Exception):
     """None of a host's addresses is public."""
+
+
+def parsed_url(url: object) -> Url | None:
+    """Return None for anything but an HTTP URL with a host that a resolver could look up.
+
+    In the path and the query, what a URL cannot contain is escaped, and valid escapes stay as they are.
+    """
+    text = str(url).strip()
+    try:
+        parts = parse_url(text)
+        host = (parts.host or "").encode("idna")
+        # urllib3 would change the case of each escape, or escape them all again if one percent sign begins none.
+        escaped = parse_url(text.replace("%", "%25"))
+    except ValueError:
+        return None
+    if parts.scheme not in PORTS or parts.port == 0 or not VISIBLE_ASCII.fullmatch(host):
+        return None
+    path, query = (part and DOUBLE_ESCAPE.sub("%", part) for part in (escaped.path, escaped.query))
+    return parts._replace(path=path, query=query)
 
 
 def is_public(text: str) -> bool:
@@ -63,6 +87,8 @@ class _FinalResponse(http.client.HTTPResponse):
 class SinglePost:
     """One thread calls `send`, which writes the fields. Another may read them, and call `abort`."""
 
+    has_connected = False
+    """Whether the host, or the proxy if there is one, has accepted the connection."""
     status: int | None = None
     retry_after_seconds = 0.0
     body = b""
@@ -96,17 +122,16 @@ class SinglePost:
                 connection.set_tunnel(*_host_and_port(self._url), headers=login)
             else:
                 target = f"http://{self._url.netloc}{target}"
-                headers = headers | login
+                headers = merged_headers(headers, login)
         with closing(connection):
             connection.connect()
-            if self._handle is None:  # Send nothing if a later urllib3 has connected without the check.
+            if not self.has_connected:  # Send nothing if a later urllib3 has connected without the check.
                 raise NotImplementedError
             with suppress(ConnectionError, ssl.SSLEOFError):  # A server may answer and close without reading the body.
                 connection.request("POST", target, data, headers)
             # urllib3's own method logs the URL's path if a header is malformed, and its pools log every path.
             with http.client.HTTPConnection.getresponse(connection) as response:
-                self.retry_after_seconds = retry_after_seconds(response) or _fractional_retry_after(response)
-                self.status = response.status
+                self._note_status(response)
                 while part := response.read1(BODY_BYTES_MAX - len(self.body)):
                     self.body += part
                     if len(self.body) == BODY_BYTES_MAX:
@@ -119,6 +144,10 @@ class SinglePost:
             if self._handle is not None:
                 with closing(self._handle), suppress(OSError):
                     self._handle.shutdown(socket.SHUT_RDWR)
+
+    def _note_status(self, response: Response) -> None:
+        self.retry_after_seconds = retry_after_seconds(response) or _fractional_retry_after(response)
+        self.status = response.status
 
     def _connect(self) -> socket.socket:
         """Resolve the host once, and connect to the first of its allowed addresses that answers."""
@@ -146,6 +175,7 @@ class SinglePost:
             if self._is_aborted:
                 raise TimeoutError
             self._handle = connected.dup()
+            self.has_connected = True
             return connected.dup()
 
 
@@ -155,7 +185,12 @@ def credentials_of(url: Url) -> str | None:
     return unquote(f"{user}:{password}", "latin-1") if url.auth else None
 
 
-def _fractional_retry_after(response: http.client.HTTPResponse) -> float:
+def merged_headers(*layers: Mapping[str, str]) -> dict[str, str]:
+    """Merge headers. Of names that differ only in case, the last one is kept, as it is spelled."""
+    return dict({name.lower(): (name, value) for layer in layers for name, value in layer.items()}.values())
+
+
+def _fractional_retry_after(response: Response) -> float:
     """Round up a Retry-After such as 1.5, which is not standard. Return 0 for any other."""
     text = response.headers.get("Retry-After", "").strip()
     return min(math.ceil(float(text)), RETRY_AFTER_SECONDS_MAX) if re.fullmatch(r"[0-9]{1,9}\.[0-9]+", text) else 0.0

@@ -12,6 +12,7 @@ from recovery.queue import Queue
 from recovery.storage.clock import ManualClock
 from recovery.storage.database import url_of
 from recovery.testing.running import temporary_queue
+from recovery.testing.webhooks import FakeWebhooks, fake_webhooks
 
 
 @pytest.fixture
@@ -39,3 +40,10 @@ def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch)
         monkeypatch.setenv("RECOVERY_URL", url)
         monkeypatch.setattr(Queue, "open", staticmethod(open_with_clock))
         yield queue
+
+
+@pytest.fixture
+def recovery_webhooks() -> Iterator[FakeWebhooks]:
+    """Records and answers the requests of `post_webhook` during the test, and sends none."""
+    with fake_webhooks() as webhooks:
+        yield webhooks

@@ -60,7 +60,6 @@ def relay(database_url, monkeypatch):
     monkeypatch.setenv("RELAY_ALLOW_PRIVATE", "1")
     relay = SimpleNamespace(**runpy.run_path(str(SOURCE), run_name="relay"))
     relay.Base.metadata.create_all(relay.engine)
-    relay.app.get_queue().limit("webhooks", per_tenant=2)
     yield relay
     relay.engine.dispose()
 
@@ -156,6 +155,14 @@ def test_disabling_needs_no_attention_and_enable_sends_only_what_it_has_ended(re
         relay.enable(session, 1)
     assert (use_all_attempts(relay), queue.count_tasks(state="done")) == ([True], 119)
     assert {number for _, number in server.received["gone"]} == set(range(120)) - {6}
+
+
+@pytest.mark.parametrize(("limits", "per_tenant"), [({}, 2), ({"backlog": 99}, 2), ({"per_tenant": 5}, 5)])
+def test_a_worker_limits_each_endpoint_unless_an_operator_has(relay, limits, per_tenant):
+    queue = relay.app.get_queue()
+    queue.limit("webhooks", **limits)
+    run_claimable(queue, relay.app)
+    assert [status.limit.per_tenant for status in queue.queues()] == [per_tenant]
 
 
 def test_a_new_row_gets_no_id_of_a_deleted_one(relay, server):

@@ -20,7 +20,6 @@ from recovery.model.messages import Claim
 from recovery.model.secrets import Secrets
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
-from recovery.storage.settings import DEFAULT_BACKOFF
 from recovery.worker import endings
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution import contexts
@@ -114,8 +113,7 @@ class Failures:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
         # Fix the retry delay now, so that the database reaches the same conclusion.
         if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
-            interval = attempt.callee.interval_of(claim) if settings.backoff == DEFAULT_BACKOFF else None
-            update.default_delay = min(settings.backoff_seconds(claim.attempt), interval or DELAY_SECONDS_MAX)
+            update.default_delay = endings.default_delay(attempt, settings)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
         if database_time + (update.delay or update.default_delay or 0.0) >= claim.deadline:
             update.delay = DELAY_SECONDS_MAX  # Ensure that the database also finds the retry past the deadline.
