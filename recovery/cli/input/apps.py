@@ -16,14 +16,14 @@ import sqlalchemy as sa
 
 from recovery import Queue, handlers, system
 from recovery.app.application import App, call_in_contexts, task_functions
-from recovery.app.database_choice import SessionFactory, engine_of, url_of_engine
+from recovery.app.session_engines import SessionFactory, engine_for_url, engine_of, url_of_engine, visible_engine
 from recovery.cli.options import database_options, note_local_file, open_with_retry
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.cron import DAY_SECONDS
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
-from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_application_credentials
+from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials
 from recovery.storage.folders import data_folder
 from recovery.storage.log import warn_once
 from recovery.storage.settings import (
@@ -215,39 +215,37 @@ class ServedApp:
 
         Raises Misconfigured if the worker would end up with weaker TLS settings than the App.
         """
-        engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
-        for engine, context in engines:
-            is_same = is_url_of(engine, place.url)
-            if is_same or needs_application_credentials(engine, place.url):
-                with_arguments = place.url_with_arguments or (_text(url_of_engine(engine)) if is_same else place.url)
-                for url in (place.url, with_arguments):
-                    context.run(lend_credentials, engine, url)
-                needs_app = backend_of(engine).needs_code_to_connect(engine)
-                return place._replace(url_with_arguments=with_arguments, needs_app=needs_app)
-        for engine, _ in engines:
-            check_tls(place.url, engine)
-        if app.database.url is not None and app.session is not None and not engines:
-            check_tls(place.url, None)
-        return place
+        contexts = self._engine_contexts(app) if read_url(place.url).get_backend_name() == "postgresql" else {}
+        engine = engine_for_url(place.url, contexts)
+        if engine is None:
+            if app.database.url is not None and app.session is not None and not contexts:
+                check_tls(place.url, None)
+            return place
+        with_arguments = place.url_with_arguments
+        if with_arguments is None:
+            with_arguments = _text(url_of_engine(engine)) if is_url_of(engine, place.url) else place.url
+        for url in (place.url, with_arguments):
+            contexts[engine].run(lend_credentials, engine, url)
+        needs_app = backend_of(engine).needs_code_to_connect(engine)
+        return place._replace(url_with_arguments=with_arguments, needs_app=needs_app)
 
     def _check_late_engines(self, app: App, url: str) -> None:
         """Raise Misconfigured if the worker may lack the TLS settings of an engine that an `on_start` hook has created.
 
         The worker normally copies the settings of the App's SQLAlchemy engines, but these hooks run too late for that.
         """
-        for factory in filter(None, [app.session, *self._factories(app)]):
-            engine = None
-            with suppress(Exception):  # See `_url_of_sessions`.
-                engine = engine_of(factory)
-            if engine is not None:
+        for factory in (app.session, *self._factories(app)):
+            if (engine := visible_engine(factory)) is not None:
                 check_tls(url, engine)
 
-    def _engines(self, app: App) -> list[tuple[sa.Engine, Context]]:
-        engines = []
+    def _engine_contexts(self, app: App) -> dict[sa.Engine, Context]:
+        """Return the engines of the sessions that this worker uses, each with the context in which to use it."""
+        contexts: dict[sa.Engine, Context] = {}
         for factory in filter(None, dict.fromkeys([app.session, *self._factories(app)])):
             with suppress(Exception):  # See `_url_of_sessions`.
-                engines.append(_engine_in_contexts(app, factory))
-        return engines
+                engine, context = _engine_in_contexts(app, factory)
+                contexts.setdefault(engine, context)
+        return contexts
 
     def _factories(self, app: App) -> list[SessionFactory]:
         """Return the SQLAlchemy session factories that this worker's task functions use."""
