@@ -73,7 +73,7 @@ def is_lock(clause):
 def test_the_five_files_and_the_methods_exist():
     files = re.findall(r"^\d\. `(\S+)`", PAGE, re.MULTILINE)
     assert [(SQL_FOLDER / file).is_file() for file in files] == [True] * 5
-    trees = [ast.parse((SQL_FOLDER / file).read_text("utf-8")) for file in (*files, "tasks/claims.py")]
+    trees = [ast.parse((SQL_FOLDER / file).read_text("utf-8")) for file in (*files, "tasks/claims.py", "../inbox.py")]
     classes = [node for tree in trees for node in tree.body if isinstance(node, ast.ClassDef)]
     methods = {f"{kind.name}.{getattr(node, 'name', '')}" for kind in classes for node in kind.body}
     assert set(re.findall(r"`([A-Z]\w+\.\w+)`", PAGE)) - methods == set()
