@@ -25,6 +25,22 @@ class ReplayedSends:
         self._claim = claim
         self._lock = threading.Lock()
         self._counts: Counter[tuple[str, str, str]] = Counter()
+        self._is_replaying = True
+        """Whether the latest step, if there is one, was a stored one."""
+        self._has_new_message = False
+        self.has_probable_repeat = False
+        """Whether this run has sent a new message where an earlier run has passed too."""
+
+    def notice_new_message(self) -> None:
+        """Record that a send since the latest step was no duplicate."""
+        self._has_new_message = True
+
+    def notice_step(self, *, is_stored: bool) -> None:
+        """Record that the handler has reached its next step."""
+        if self._has_new_message and self._is_replaying and is_stored:
+            self.has_probable_repeat = True
+        self._has_new_message = False
+        self._is_replaying = is_stored
 
     def with_stable_id(self, message: NewMessage, places: Sequence[str]) -> NewMessage:
         """Return a message with an id that makes it a duplicate if an earlier run has sent it at one of these places.

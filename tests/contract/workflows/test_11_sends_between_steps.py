@@ -13,6 +13,7 @@ from recovery import App, CallFailed, Message, Permanent, Queue
 from recovery.integrations.encryption import Encrypted
 from recovery.testing import run_claimable, run_request, sent
 from tests.http.conftest import api  # noqa: F401 - a fixture
+from tests.plugins.earlier_warnings import _no_earlier_warnings  # noqa: F401 - a fixture
 from tests.plugins.repositories import in_own_transactions
 from tests.plugins.steps import Bank, run_to_end
 
@@ -321,3 +322,44 @@ def test_11_39_a_send_after_a_cancel_of_its_key_is_not_lost(queue):
 
     run_to_end(queue, app_with(handler))
     assert [task.state for task in sent(queue, "mail")] == ["cancelled", "pending"]
+
+
+def warnings_of_repeats(caplog):
+    return [record.getMessage() for record in caplog.records if "before a stored step" in record.getMessage()]
+
+
+@pytest.mark.parametrize("way", ["send", "send_all", "own id", "own transaction"])
+def test_11_39_a_probable_repeat_is_sent_and_logged_once(queue, engine, caplog, way):
+    runs = count()
+
+    def handler(task, mail):
+        text = f"due in {next(runs)} days"
+        if way == "send_all":
+            queue.send_all([mail.message(text)])
+        elif way == "own transaction":
+            with engine.begin() as connection:
+                mail.on(connection).send(text)
+        else:
+            mail.using(**({"message_id": text} if way == "own id" else {})).send(text)
+        task.sleep(1)
+        task.sleep(1)
+
+    assert run_to_end(queue, app_with(handler)).state == "done"
+    (warning,) = warnings_of_repeats(caplog)
+    assert (len(mails(queue)), "'request'" in warning, "due in" in warning) == (3, True, False)
+
+
+def test_11_39_a_send_beside_a_new_step_or_after_a_cancel_is_no_probable_repeat(queue, caplog):
+    rows = iter([["ann", "eve"], ["ann", "bob", "eve"]])
+
+    def handler(task, mail):
+        queue.cancel(queue="reminders", key="k")
+        queue.send("reminders", {}, key="k")
+        for name in next(rows):
+            task.named(name).once(mail.send, f"inside {name}")
+            mail.send(f"after {name}")
+        task.named("pause").sleep(1)
+        mail.send("end")
+
+    assert run_to_end(queue, app_with(handler)).state == "done"
+    assert (len(mails(queue)), warnings_of_repeats(caplog)) == (7, [])

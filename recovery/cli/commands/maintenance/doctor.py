@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import redirect_stdout
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -22,8 +22,13 @@ from recovery.model.suggestions import suggested
 from recovery.operations.doctor import Finding, count_needing_other_keys
 from recovery.queue import database_runtime
 from recovery.short_ids import short_id
+from recovery.storage.dry_run import DryRun
 from recovery.storage.moves import marks
 
+NEW_SENDS: Final = (
+    "Open tasks of {name!r} that would send a new message before a stored step: {count}. They may have sent it with "
+    "other content before."
+)
 AppName = Annotated[
     str | None,
     typer.Option(
@@ -53,8 +58,8 @@ def doctor(
 
     Before a deploy, use --app or --handler to list the unfinished workflows that would fail or behave differently with
     the new code. This runs the new code against the stored results of each workflow's completed steps. It takes no new
-    steps and stores nothing, but any code between the steps really runs. It also counts the open tasks that need an
-    encryption key other than the first.
+    steps and changes no task, but any other code between the steps really runs. It also counts the open tasks that need
+    an encryption key other than the first.
 
     The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors. With --app or --handler,
     only the warnings of the replay count, so that a failed task or a backlog does not stop a deploy.
@@ -104,13 +109,17 @@ def _rehearsal_findings(
 
     outcomes: Counter[str] = Counter()
     partly_checked = 0
+    new_sends: Counter[str] = Counter()
     with redirect_stdout(sys.stderr), ProgressBar() as bar:
         code = load_app(app) if app else handlers.load(str(handler))
+        DryRun.active = DryRun()  # For good, because the code's threads and exit handlers may outlive the replay.
         for prediction in rehearse(queue, code, queues):
             task = prediction.task
             verdict = {FAILS: " would fail", CANNOT_TELL: ": cannot tell"}.get(prediction.outcome, " would differ")
             outcomes[prediction.outcome] += 1
             partly_checked += prediction.unchecked > 0
+            if prediction.has_new_send:
+                new_sends[task.function or task.queue] += 1
             bar.update(f"{outcomes.total():,} replayed")
             if prediction.outcome != GOES_ON:
                 sentence = f"{quoted_text(label(task))} in {task.queue!r}{verdict}: {prediction.reason}"
@@ -122,6 +131,8 @@ def _rehearsal_findings(
         partly_checked
     )
     print(wrapped(f"Open tasks with steps: {outcomes.total()}. {counts}{partly}"), file=sys.stderr)
+    for name, count in new_sends.items():
+        print(wrapped(one_line(NEW_SENDS.format(name=name, count=count))), file=sys.stderr)
     groups = Worker(queue, code, queues=queues, owner=OWNER).slots
     if encryptions := [mark for slots in groups for callee in slots.callees for mark in callee.encryption_marks]:
         names = [name for slots in groups for name in slots.queues]

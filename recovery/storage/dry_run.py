@@ -1,0 +1,138 @@
+"""Keeps a process from storing anything through a queue, while `recovery doctor` runs new code (clause 11.27).
+
+Every write passes `Transactions.write`, `Savepoints.write` or, over HTTP, `RemoteService.call`. Each of them asks here.
+A write really runs, so that it returns or raises what it would in a worker, and is then rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any, ClassVar, Final, NoReturn, TypeAlias, TypeVar, cast
+
+import sqlalchemy as sa
+
+from recovery.errors import NotFound, WrongState
+from recovery.model.exchange import Exchanged
+from recovery.model.messages import Ack, Claim, Delivery
+
+R = TypeVar("R")
+_Work: TypeAlias = Callable[[sa.Connection], R]
+JOINS: Final = "writes to the queue in a transaction of its own"
+CLAIMS: Final = "claims a task or a reply"
+USES_SERVICE: Final = "writes to the queue through a service"
+REPEATS: Final = "keeps writing to the queue"
+WRITES_MAX: Final = 1_000
+"""How many writes other than sends are withheld. A loop that writes until nothing is left would never end."""
+
+
+class CannotWithhold(BaseException):
+    """Stops code that must not go on without its write. `except Exception` does not catch it."""
+
+
+class _Undo(Exception):
+    """Rolls a write back, and carries its result."""
+
+    def __init__(self, result: object) -> None:
+        self.result = result
+
+
+class DryRun:
+    """Withholds the writes of one replay, or of the hooks around all of them. Any thread may write."""
+
+    active: ClassVar[DryRun | None] = None
+    """It holds for the whole process, because hooks and plain threads have no context."""
+
+    def __init__(self, on_stop: Callable[[str], object] = lambda _: None) -> None:
+        self._on_stop = on_stop
+        self._write_count = 0
+        self.new_task_ids: set[str] = set()
+        """The tasks that the withheld writes would have added."""
+        self.stop_reason: str | None = None
+        """What the code has done that could not be withheld."""
+        self.may_have_missed_write = False
+        """Whether the code has looked into the queue after a withheld write, and so may have been misled."""
+
+    @contextmanager
+    def activated(self) -> Iterator[None]:
+        """Withhold all writes inside a `with` block."""
+        outer = DryRun.active
+        DryRun.active = self
+        try:
+            yield
+        finally:
+            DryRun.active = outer
+
+    def withhold(self, write: Callable[[_Work[R]], R], work: _Work[R]) -> R:
+        """Run a function through `write`, which has a transaction of its own, and roll that back."""
+        result = self._undone(write, work)
+        if any(map(_is_claimed, _items_of(result))):  # The caller would do work that a worker then does again.
+            self.stop(CLAIMS)
+        if isinstance(result, list):
+            return cast("R", [self._acknowledged(item) for item in result])
+        return cast("R", self._acknowledged(result))
+
+    def withhold_joined(self, write: Callable[[_Work[R]], R], work: _Work[R], connection: sa.Connection) -> R:
+        """Run a function through `write`, which joins the caller's transaction. Stop if it would change anything."""
+        result = self._undone(write, work)
+        if not all(map(_has_no_effect, _items_of(result))):
+            connection.invalidate()  # Not even a `finally` block may commit the caller's rows without this write.
+            self.stop(JOINS)
+        return result
+
+    def stop(self, reason: str) -> NoReturn:
+        """Stop the code that is writing."""
+        self.stop_reason = self.stop_reason or reason
+        self._on_stop(reason)
+        raise CannotWithhold(f"recovery doctor has stopped this code, because it {reason}.")
+
+    def notice_read(self) -> None:
+        """Record that the code is reading from a queue."""
+        if self.new_task_ids or self._write_count:
+            self.may_have_missed_write = True
+
+    @contextmanager
+    def reading_for_replay(self) -> Iterator[None]:
+        """Mark the reads inside a `with` block as the replay's own, which cannot mislead the handler."""
+        before = self.may_have_missed_write
+        try:
+            yield
+        finally:
+            self.may_have_missed_write = before
+
+    def _undone(self, write: Callable[[_Work[R]], R], work: _Work[R]) -> R:
+        def work_and_undo(connection: sa.Connection) -> NoReturn:
+            raise _Undo(work(connection))
+
+        try:
+            write(work_and_undo)
+        except _Undo as undo:
+            result = undo.result
+        except (NotFound, WrongState):
+            self.notice_read()
+            raise
+        if not all(isinstance(item, Ack) or _has_no_effect(item) for item in _items_of(result)):
+            self._write_count += 1
+            if self._write_count > WRITES_MAX:
+                self.stop(REPEATS)
+        return cast("R", result)
+
+    def _acknowledged(self, item: object) -> object:
+        """Call a new message a duplicate, so that its sender does not do what only the first sender may."""
+        if not isinstance(item, Ack) or item.duplicate:
+            return item
+        self.new_task_ids.add(item.task_id)
+        return replace(item, duplicate=True)
+
+
+def _items_of(result: object) -> list[Any]:
+    return list(result) if isinstance(result, list | tuple) else [result]
+
+
+def _has_no_effect(item: object) -> bool:
+    return item is False or (isinstance(item, Ack) and item.duplicate)
+
+
+def _is_claimed(item: object) -> bool:
+    return isinstance(item, Claim | Delivery) or (isinstance(item, Exchanged) and bool(item.claims))
