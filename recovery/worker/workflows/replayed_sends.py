@@ -69,9 +69,9 @@ class ReplayedSends:
     @cached_property
     def _origin(self) -> str:
         claim = self._claim
-        is_retry = claim.task_id != claim.idempotency_key
-        origin = self._queue.runtime.origin_of_retry(claim.task_id) if is_retry else None
-        return origin or origin_of(claim.task_id, claim.received_at)
+        if claim.task_id != claim.idempotency_key:
+            return self._queue.runtime.origin_of_retry(claim.task_id)
+        return origin_of(claim.task_id, claim.received_at)
 
 
 def _identifying_payload(message: NewMessage) -> str:
