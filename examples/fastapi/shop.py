@@ -1,7 +1,7 @@
 import os
 from contextlib import asynccontextmanager
 
-from fastapi import FastAPI
+from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
@@ -70,3 +70,17 @@ async def place_order(purchase: Purchase) -> dict[str, str]:
         session.add(Order(email=purchase.email, quantity=purchase.quantity))
         ack = await take_from_stock.on(session).send(purchase)
     return {"task": ack.task_id}
+
+
+@api.get("/tasks/{task_id}")
+async def show_status(task_id: str) -> dict[str, str]:
+    # Here and below, check that the task belongs to the user.
+    task = await app.get_async_queue().task(task_id, follow=True)
+    if task is None:
+        raise HTTPException(404)
+    return {"state": task.state}
+
+
+@api.delete("/tasks/{task_id}")
+async def cancel_task(task_id: str) -> dict[str, bool]:
+    return {"cancelled": await app.get_async_queue().cancel(task_id)}

@@ -13,7 +13,15 @@ from recovery.testing.checker import RULES, Verdict, check
 from recovery.testing.evidence import Evidence, Violation
 from recovery.testing.history import DamagedHistory, History, Operation, in_folder, read_histories
 from recovery.testing.redirecting import redirect, redirect_async
-from recovery.testing.running import make_claim, run_claimable, run_claimable_async, run_request, sent, temporary_queue
+from recovery.testing.running import (
+    make_claim,
+    run_claimable,
+    run_claimable_async,
+    run_request,
+    run_request_async,
+    sent,
+    temporary_queue,
+)
 from recovery.testing.tables import Place
 from recovery.testing.webhooks import FakeWebhooks, WebhookRequest, fake_webhooks
 
@@ -38,6 +46,7 @@ __all__ = [
     "run_claimable",
     "run_claimable_async",
     "run_request",
+    "run_request_async",
     "sent",
     "temporary_queue",
 ]

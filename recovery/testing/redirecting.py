@@ -74,7 +74,8 @@ async def redirect_async(
 ) -> AsyncIterator[Queue]:
     """Make a queue or an App use a test's AsyncEngine or AsyncConnection, as `redirect` does.
 
-    Run the tasks with `run_claimable_async`.
+    The yielded `Queue` cannot be called in the event loop. Pass it to `run_claimable_async` or `run_request_async`, and
+    make your own calls on `app.get_async_queue()`.
     """
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
@@ -89,8 +90,8 @@ async def redirect_async(
     def run(work: Work[R], is_write: bool) -> R:
         if threading.get_ident() == loop_thread:
             raise Misconfigured(
-                "This call would block the event loop that its connection needs. Await it on an AsyncQueue or on "
-                "queue.on(session), or use asyncio.to_thread."
+                "This call would block the event loop that its connection needs. Use app.get_async_queue() or "
+                "queue.on(session), and await the call, as in: await sent(app.get_async_queue())"
             )
         with connection_lock:
             call = connection.run_sync(lambda _: shared.run(work, is_write))

@@ -8,14 +8,14 @@ import secrets
 import signal
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, overload
 
 from recovery.app.application import App
 from recovery.app.database_choice import sending_to
@@ -26,6 +26,7 @@ from recovery.model.encoding import canonical
 from recovery.model.messages import Claim, Payload, Task
 from recovery.model.tenants import TENANT_OR_NONE
 from recovery.queue import Queue, database_runtime
+from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
 from recovery.queue.queue import PrincipalMethods
@@ -38,6 +39,7 @@ from recovery.worker import Outcome, Worker
 from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.state import WorkerState
 
+Answers = Mapping[str, str] | Callable[[Task], str | None] | None
 RECHECK_SECONDS: Final = 0.02
 
 
@@ -104,7 +106,7 @@ def run_request(
     app: App,
     task_id: str,
     *,
-    answers: Mapping[str, str] | Callable[[Task], str | None] | None = None,
+    answers: Answers = None,
     stubs: Mapping[str, Handler] | None = None,
     events: Mapping[str, Payload] | None = None,
     schedules: bool = True,
@@ -126,14 +128,29 @@ def run_request(
     if queue.task(task_id) is None:
         raise NotFound(task_id)
     worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
-    worker.chores.fires_schedules = schedules
-    worker.execution_state.task_id = task_id
-    worker.execution_state.events = events
-    worker.execution_state.answer_to = (
-        answers if callable(answers) else lambda question: (answers or {}).get(question.queue)
-    )
+    worker.follow(task_id, answers, events, schedules=schedules)
     worker.run(drain=True)
     return queue.explain(task_id).task
+
+
+async def run_request_async(
+    queue: Queue | AsyncQueue,
+    app: App,
+    task_id: str,
+    *,
+    answers: Answers = None,
+    stubs: Mapping[str, Handler] | None = None,
+    events: Mapping[str, Payload] | None = None,
+    schedules: bool = True,
+) -> Task:
+    """Run a task and its child tasks, like `run_request`, but in an async test's event loop."""
+    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
+    if await asyncio.to_thread(worker.queue.task, task_id) is None:
+        raise NotFound(task_id)
+    worker.follow(task_id, answers, events, schedules=schedules)
+    await worker.run_async(drain=True)
+    explanation = await asyncio.to_thread(worker.queue.explain, task_id)
+    return explanation.task
 
 
 def _with_stubs(app: App, stubs: Mapping[str, Handler]) -> App:
@@ -152,13 +169,27 @@ def _without_lifespan(handler: Handler | App) -> Handler | App:
     return handler
 
 
-def sent(queue: Methods, to: str | None = None) -> list[Task]:
+@overload
+def sent(queue: Methods, to: str | None = None) -> list[Task]: ...
+@overload
+def sent(queue: AsyncMethods, to: str | None = None) -> Coroutine[Any, Any, list[Task]]: ...
+def sent(queue: Methods | AsyncMethods, to: str | None = None) -> list[Task] | Coroutine[Any, Any, list[Task]]:
     """Return the tasks that were sent to one queue, or to any queue, in order and regardless of their state.
 
-    To include tasks that a session has not committed yet, pass `queue.on(session)` as the first argument.
+    To include tasks that a session has not committed yet, pass `queue.on(session)` as the first argument. With an
+    `AsyncQueue` or an async session, await the result.
     """
+    if isinstance(queue, AsyncMethods):
+        return _sent_async(queue, to)
     tasks: list[Task] = []
     while page := queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):
+        tasks += page
+    return tasks
+
+
+async def _sent_async(queue: AsyncMethods, to: str | None) -> list[Task]:
+    tasks: list[Task] = []
+    while page := await queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):
         tasks += page
     return tasks
 
@@ -305,9 +336,12 @@ class _DrainingWorker(Worker):
                 await super()._serve(scheduler)
                 if scheduler.has_claimed:
                     break
-            if not (scheduler.has_claimed or await asyncio.to_thread(self.chores.has_hook_work)):
+            if not (scheduler.has_claimed or await asyncio.to_thread(self._has_more_work)):
                 break
         return None
+
+    def _has_more_work(self) -> bool:
+        return self.execution_state.has_open() or self.chores.has_hook_work()
 
     def _on_signal(self, number: int, _frame: object) -> None:
         """Handle a stop signal such as SIGTERM by terminating the test process at once.
@@ -321,3 +355,11 @@ class _DrainingWorker(Worker):
 class _RequestWorker(_DrainingWorker):
     execution_state: _RequestState
     _state_class = _RequestState
+
+    def follow(self, task_id: str, answers: Answers, events: Mapping[str, Payload] | None, *, schedules: bool) -> None:
+        """Make this worker run until a task has ended. The arguments are those of `run_request`."""
+        self.chores.fires_schedules = schedules
+        state = self.execution_state
+        state.task_id = task_id
+        state.events = events
+        state.answer_to = answers if callable(answers) else lambda question: (answers or {}).get(question.queue)

@@ -1,5 +1,6 @@
 """Task functions and the setting `attempts_max` through the service."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
@@ -111,3 +112,14 @@ def test_4_41_a_worker_with_a_token_merges_splits_and_releases(queue, remote):
     assert calls == [[0, 1, 2, 3], [0, 1], [2, 3]]
     assert [remote.task(ack.task_id).result for ack in acks] == [[0], [2], [4], [6], None]
     assert remote.claim("w").task_id == acks[-1].task_id
+
+
+def test_4_31_the_apps_async_queue_reaches_a_service(api, token):
+    queue = App(url=api.url).get_async_queue()
+
+    async def send_and_cancel():
+        task_id = (await queue.send("code", {})).task_id
+        await queue.cancel(task_id)
+        return await queue.wait(task_id, 60)
+
+    assert asyncio.run(send_and_cancel()).state == "cancelled"

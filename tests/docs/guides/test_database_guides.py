@@ -51,17 +51,45 @@ def test_a_value_that_is_computed_from_a_shared_row_loses_no_update(project, loc
     assert project.sql('SELECT points FROM "order"') == [(10 * PER_TENANT,)] * TENANTS
 
 
-def test_the_fastapi_shop_has_one_stock_change_and_one_mail_for_each_order(project, monkeypatch):
-    monkeypatch.setenv("SHOP_DATABASE", project.url.replace("sqlite:", "sqlite+aiosqlite:"))
-    project.save("shop", example("sqlalchemy", "def take_from_stock"))
+EMBEDDED = """
+from recovery.worker import EmbeddedWorker
+
+@asynccontextmanager
+async def lifespan_with_worker(api):
+    async with lifespan(api), EmbeddedWorker(app):
+        yield
+
+api.router.lifespan_context = lifespan_with_worker
+"""
+
+
+@pytest.mark.parametrize("is_embedded", [False, True], ids=["beside", "inside"])
+@pytest.mark.parametrize(
+    ("backend", "driver"),
+    [("sqlite", "aiosqlite"), ("postgresql", "psycopg"), ("postgresql", "asyncpg")],
+    indirect=["backend"],
+)
+def test_the_fastapi_shop_has_one_stock_change_and_one_mail_for_each_order(
+    project, monkeypatch, backend, driver, is_embedded
+):
+    url = sa.make_url(project.url).set(drivername=f"{backend}+{driver}")
+    monkeypatch.setenv("SHOP_DATABASE", url.render_as_string(hide_password=False))
+    project.save("shop", example("sqlalchemy", "def take_from_stock"), EMBEDDED if is_embedded else "")
     client = project.serve("uvicorn shop:api --port {port}")
-    project.work("--app shop:app")
+    if not is_embedded:
+        project.work("--app shop:app")
     purchases = [{"email": f"{number}@example.com", "quantity": number} for number in NUMBERS]
     project.in_threads(lambda purchase: client.post("/orders", json=purchase).raise_for_status(), purchases)
     project.finish()
     assert project.sql("SELECT -quantity FROM stock_changes ORDER BY 1") == [(number,) for number in NUMBERS]
     addresses = sorted(task.payload["to"] for task in project.tasks(queue="mail"))
     assert addresses == sorted(purchase["email"] for purchase in purchases)
+    first = project.queue.send("later", {}).task_id
+    assert client.delete(f"/tasks/{first}").json() == {"cancelled": True}
+    assert client.get(f"/tasks/{first}").json() == {"state": "cancelled"}
+    project.queue.retry(first)
+    assert client.get(f"/tasks/{first}").json() == {"state": "pending"}
+    assert client.get("/tasks/unknown").status_code == 404
 
 
 @only_postgresql

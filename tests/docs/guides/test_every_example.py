@@ -13,6 +13,7 @@ LEFT_OUT = {
     ("repositories", "# async_shop.py"): "takes one task through its states, and has no loop",
     ("repositories", "# refund.py"): "stores one receipt, and has no tasks",
     ("sqlalchemy", "ChargeAttempt"): "needs a bank; test_customer_webhooks_page.py runs the same pattern under kills",
+    ("sqlalchemy", "# test_ordering.py"): "is a test, with a manual clock and no worker process",
     ("sqlalchemy", "sslmode="): "only sets a URL",
     ("handlers", "from jobs import export"): "only sends two tasks; their function has a run",
     ("job-table", "# exports.py"): "has its own run, in test_job_table_page.py",
