@@ -400,6 +400,15 @@ def test_2_11_fingerprints(queue, change, golden):
     assert (task.fingerprint, f"v1:{sha256(listed)}") == (golden, golden)
 
 
+def test_2_11_a_text_that_looks_like_the_payloads_member_stays_a_text(queue):
+    """The fingerprint is the hash of canonical JSON, whatever the texts in it are."""
+    text = '","payload":null,"'
+    listed = {"deadline": 2000.0, "hops": 0, "kind": "task", "max_attempts": 3, "sender": "agent-a"}
+    change = {"message_id": text, "key": text, "queue": "payload", "payload": {"payload": None}}
+    task = queue.task(queue.receive(envelope(**change), AUTH).task_id)
+    assert task.fingerprint == f"v1:{sha256(listed | change)}"
+
+
 def test_2_11_key_order_and_integer_deadlines_do_not_count(queue):
     """The order of keys and `2000` for `2000.0` make no difference."""
     queue.receive(envelope(payload={"a": 1, "b": {"d": 1, "c": 2}}), AUTH)

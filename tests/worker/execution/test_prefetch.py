@@ -200,6 +200,21 @@ def test_4_50_a_failure_and_what_others_wait_for_are_stored_before_the_next_task
     assert (states[4], states[7]) == ("pending", "done")
 
 
+def test_4_50_prefetched_tasks_count_as_running_and_come_before_a_later_urgent_one(shop, patient):
+    order = []
+    pending = []
+
+    def handler(payload):
+        order.append(payload["n"])
+        if payload["n"] == 1:
+            pending.extend(shop.tasks(state="pending"))
+            shop.send("default", {"n": "urgent"}, priority=9)
+
+    shop.send_all(plain(5))
+    Worker(shop, handler, prefetch=10).run(drain=True)
+    assert (order, pending) == ([0, 1, 2, 3, 4, "urgent"], [])
+
+
 @pytest.mark.slow
 def test_4_50_reports_show_no_more_running_tasks_than_slots(shop, patient):
     may_end = threading.Event()
