@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from recovery.model.chunks import ChunkPosition, unchanged_text
+from recovery.model.cut_texts import masked_line
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.excerpts import SIZE, with_sizes
 from recovery.model.fields import shortened
@@ -53,7 +54,8 @@ def label(task: Task | Claim) -> str:
     - An excerpt of the prompt, question or payload.
     """
     if task.title is not None:
-        return f"event {task.title} from {task.sender}" if task.message_id.startswith(EVENT_PREFIX) else task.title
+        title = masked_line(task.title)
+        return f"event {title} from {task.sender}" if task.message_id.startswith(EVENT_PREFIX) else title
     if (subject := _subject(task)) is not None:
         return subject if _has_generated_id(task) else f"{subject} {task.message_id}"
     if not _has_generated_id(task):
@@ -63,7 +65,7 @@ def label(task: Task | Claim) -> str:
     data = json.dumps(masked(with_sizes(task.payload), in_links=True), ensure_ascii=False) if task.payload else ""
     if call := CALL_ID.fullmatch(task.message_id):
         step = f"step {call['step']}" if call["step"] else "named step"
-        return shortened(f"{task.queue}: {step}, item {int(call['item']) + 1} {data}")
+        return shortened(f"{masked_urls(task.queue)}: {step}, item {int(call['item']) + 1} {data}")
     return shortened(data) or f"task of {task.queue}"
 
 
@@ -151,7 +153,7 @@ def _subject(task: Task | Claim) -> str | None:
     if not isinstance(event := payload.get("event"), str) or "body" not in payload or _has_generated_id(task):
         return None
     action = payload["body"].get("action") if isinstance(payload["body"], dict) else None
-    return shortened(f"{event}.{action}" if isinstance(action, str) else event) or None
+    return shortened(masked_urls(f"{event}.{action}" if isinstance(action, str) else event)) or None
 
 
 def _has_generated_id(task: Named) -> bool:

@@ -26,16 +26,19 @@ TENANTS_MAX: Final = 5
 
 
 def busiest_tenants(open_tasks: OpenTasks, queues: Sequence[QueueStatus], now: float) -> tuple[TenantStatus, ...]:
-    """Return the first five tenants of each queue that has any. This reads the open tasks again."""
+    """Return the first five tenants of each queue that has any, or `per_tenant`. This reads the open tasks again."""
+    limited = {status.queue for status in queues if status.limit and status.limit.per_tenant}
     limits = {
         status.queue: status.limit or QueueLimit()
         for status in queues
-        if status.blocked or (status.waiting + status.running and open_tasks.has_tenants(status.queue))
+        if status.blocked
+        or (status.waiting + status.running and (status.queue in limited or open_tasks.has_tenants(status.queue)))
     }
     rows = open_tasks.execute(_busiest(open_tasks.tables), queues=json.dumps(list(limits))).all() if limits else []
-    with_tenants = {row.queue for row in rows if row.tenant is not None}
+    # The tasks without a tenant show that a limit applies to nothing.
+    listed = limited | {row.queue for row in rows if row.tenant is not None}
     tenants = []
-    for row in (row for row in rows if row.queue in with_tenants):
+    for row in (row for row in rows if row.queue in listed):
         limit = limits[row.queue]
         is_at_limit = row.tenant is not None and row.running >= (limit.per_tenant or math.inf)
         paused = next((pause.describe(now) for pause in limit.paused_tenants if pause.tenant == row.tenant), None)

@@ -10,6 +10,7 @@ from itertools import groupby
 from typing import Final
 
 from recovery.model import states
+from recovery.model.cut_texts import masked_line
 from recovery.model.durations import clock_time
 from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
@@ -80,9 +81,8 @@ class StepStatus:
             return f"sleep until {when}"
         if self.task_id is None:
             return f"{self.kind} {self.target!r}: stored{value}"
-        question, answer = (
-            "" if text is None else f" {quoted_text(text)}" for text in (self.question or self.label, self.answer)
-        )
+        subject = self.question or (self.label and masked_line(self.label))
+        question, answer = ("" if text is None else f" {quoted_text(text)}" for text in (subject, self.answer))
         outcome = f"{self.by!r} answered{answer} at {when}" if self.by else self.state or "purged"
         outcome += "" if self.comment is None else f", with the comment {quoted_text(self.comment)}"
         return f"{self.kind} {self.target!r}{question}: {outcome}{value} (task {short_id(self.task_id)})"

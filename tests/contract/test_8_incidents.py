@@ -23,7 +23,7 @@ from recovery import (
 )
 from recovery.cli.app import app as command_line
 from recovery.handlers import Failed, Permanent, Retry
-from recovery.http.views.texts import list_of
+from recovery.http.views.links import query_of_concern
 from recovery.model.exchange import Action, Declined, Exchange, Update
 from recovery.model.failures import cause_of
 from recovery.model.logs import Log
@@ -704,7 +704,7 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
     invoices, mails = queue.overview().attention
     advice = "Fix the cause, and they resume by themselves"
     assert invoices.sentence == f"invoice(): {MISSING.format(1)}. 5 held by a pause, next trial in 42 s. {advice}"
-    assert (mails.count, list_of(mails)) == (2, "/tasks?queue=default&state=pending&function=mail")
+    assert (mails.count, query_of_concern(mails, None)) == (2, "queue=default&state=pending&function=mail")
     assert queue.workload().queues[0].arrived == 7
     assert run("recovery status").splitlines()[2] == "Needs attention"
     assert invoices.command.startswith("recovery show ")

@@ -4,8 +4,9 @@ import io
 
 import pytest
 
-from recovery import CallFailed, Permanent, WrongState
+from recovery import WrongState
 from recovery.testing import run_request, sent
+from tests.http.shop import Shop
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Visitor
 from tests.plugins.steps import app_of
@@ -14,39 +15,6 @@ from tests.plugins.steps import app_of
 @pytest.fixture
 def queue(open_queue):
     return open_queue(principal="firm")
-
-
-class Shop:
-    """Refunds an order that cannot be shipped. What is in `broken` fails."""
-
-    def __init__(self, queue, *, is_nested=False):
-        self.queue, self.effects, self.broken = queue, [], {"ship"}
-        outer = (lambda _, task: task.call("order", {})) if is_nested else self.fulfil
-        self.app = app_of(default=outer, order=self.fulfil, do=self.do)
-
-    def do(self, payload):
-        if payload["what"] in self.broken:
-            raise Permanent("closed")
-        self.effects.append(payload["what"])
-
-    def fulfil(self, _, task):
-        task.call("do", {"what": "charge"})
-        try:
-            if "network" in self.broken:
-                raise ConnectionError
-            task.call("do", {"what": "ship"})
-        except (CallFailed, ConnectionError):
-            task.named("refund").call("do", {"what": "refund"})
-            raise
-
-    def fail_once(self):
-        self.task_id = self.queue.send("default", {}, deadline=4e9).task_id
-        assert run_request(self.queue, self.app, self.task_id).state == "failed"
-        self.broken.clear()
-        return self.task_id
-
-    def run(self, retried):
-        return run_request(self.queue, self.app, retried.task_id)
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
@@ -122,10 +90,40 @@ def test_11_8_the_command_needs_the_flag_or_a_confirmation(queue, command, monke
 
 @pytest.mark.slow
 @on_sqlite
-def test_11_8_the_page_needs_a_ticked_box(queue, api):
+def test_11_8_the_page_needs_exactly_one_choice_and_records_it(queue, api):
     path = f"/tasks/{(task_id := Shop(queue).fail_once())}"
     page = Visitor(api, "boss", operates=True)
-    assert "Despite the cleanup" in page.get(path).text
-    assert page.post(path, do="retry").status == 409
-    page.get(path).post(path, do="retry", despite_cleanup="on")
-    assert queue.task(task_id).retried_as
+    for fields in ({}, {"from_start": "on", "despite_cleanup": "on"}, {"cleanup": "neither"}):
+        assert page.get(path).post(path, do="retry", **fields).status == 409
+        assert "Choose either “From the start” or “Despite the cleanup”." in page.text
+    for _ in range(2):
+        assert (
+            "changed nothing" not in page.get(path).post(path, do="retry", cleanup="from_start", why="new stock").text
+        )
+    assert "new stock; from the start" in [change.reason for change in queue.explain(task_id).timeline]
+    page.get(path).post(path, do="retry", cleanup="despite_cleanup")
+    assert "Your form changed nothing. boss had already retried the task from the start." in page.text
+
+
+@pytest.mark.slow
+@on_sqlite
+def test_11_8_an_ordinary_retry_keeps_its_reason_and_a_second_operator_learns_of_it(queue, api):
+    path = f"/tasks/{(task_id := queue.send('default', {}).task_id)}"
+    queue.cancel(task_id)
+    assert "changed nothing" not in Visitor(api, "boss", operates=True).post(path, do="retry", why="by mistake").text
+    assert "by mistake" in [change.reason for change in queue.explain(task_id).timeline]
+    assert "boss had already retried the task ." in Visitor(api, "ada", operates=True).post(path, do="retry").text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(("broken", "continues"), [("charge", True), ("ship", False), ("ship refund", True)])
+def test_11_26_the_page_promises_only_a_request_that_continues(queue, api, is_nested, broken, continues):
+    shop = Shop(queue, is_nested=is_nested)
+    shop.broken = set(broken.split())
+    task_id = shop.fail_once()
+    path = f"/tasks/{queue.tasks(queue='do', state='failed')[0].task_id}"
+    page = Visitor(api, "boss", operates=True).get(path)
+    assert ("Its request continues" in page.text) is continues
+    page.post(path, do="resolve", result='"by hand"')
+    assert (queue.task(task_id).retried_as is not None, "has not continued" not in page.text) == (continues, continues)

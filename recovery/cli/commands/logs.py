@@ -19,8 +19,9 @@ from recovery.cli.options import (
     call_with_retry,
     explain_or_exit,
 )
+from recovery.model.cut_texts import masked_output, progress_of
 from recovery.model.encoding.display import escape_multiline, one_line
-from recovery.model.logs import Log, without_colours
+from recovery.model.logs import Log
 from recovery.model.secrets import masked_urls
 from recovery.model.states import DONE, RUNNING, SUSPENDED, TASK_ENDED, TASK_OPEN
 from recovery.model.suggestions import for_this_database, suggested
@@ -77,13 +78,14 @@ class Printer:
             if log != last:
                 print(json.dumps(asdict(replace(log, output=output))), flush=True)
             return
-        if log.end - last.end > len(output):
+        is_cut = log.end - last.end > len(output)
+        if is_cut:
             self.remark("(Earlier output was not kept.)")
         if output:
-            print(escape_multiline(masked_urls(without_colours(output))), end="", flush=True)
+            print(escape_multiline(masked_output(output, is_cut=is_cut)), end="", flush=True)
             self._is_in_line = not output.endswith(("\n", "\r"))
         if log.progress_line() not in ("", last.progress_line()):
-            self.remark(f"Progress: {log.progress_line()}")
+            self.remark(f"Progress: {progress_of(log)}")
 
     def remark(self, text: str) -> None:
         """Print a status message to standard error, separate from the task's own output."""

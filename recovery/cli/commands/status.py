@@ -11,18 +11,20 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Concern, FunctionStats, Overview, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
+from recovery import Concern, FailureGroup, FunctionStats, Overview, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, Database, Why, duration
 from recovery.cli.output.terminal import cut, table, table_with_notes, without_empty_column, wrapped
 from recovery.model import states
 from recovery.model.chunks import unchanged_text
+from recovery.model.cut_texts import progress_of
 from recovery.model.durations import ago, clock_time, span
 from recovery.model.encoding.display import one_line, printable
 from recovery.model.excerpts import Reading, reading
-from recovery.model.failures import short_error
+from recovery.model.failures import masked_cause, short_error
 from recovery.model.labels import listed_label, paused_tenants_in, subject_of
 from recovery.model.logs import Log
+from recovery.model.secrets import MASK, masked_urls
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
 from recovery.model.tenants import WHOLE_QUEUE
@@ -150,13 +152,24 @@ def concern_lines(concern: Concern) -> Iterator[str]:
             yield wrapped(f"      {short_error(group.error)}", 6)
         elif group.other_text_count() > 0:
             yield f"      {group.other_text_count()} with other errors from the same place"
-        yield f"      {group.retry_command or group.list_command}"
+        yield f"      {command_of(group)}"
     if concern.groups[GROUPS_MAX:]:
         others = concern.count - sum(group.count for group in concern.groups[:GROUPS_MAX])
         yield f"    {'about ' * concern.groups[0].is_estimate}{others} more in smaller groups"
     elif concern.groups and concern.groups[0].is_estimate:
         yield "    The groups come from a sample, which can miss small ones."
-    yield from (f"    {command}" for command in (concern.command, *concern.other_commands))
+    for command in (concern.command, *concern.other_commands):
+        yield f"    {masked_urls(command)}"
+        if masked_urls(command) != command:
+            yield f"    Replace {MASK} first. With --json, this command is shown whole."
+
+
+def command_of(group: FailureGroup) -> str:
+    """Return the command for a group of failures. If that would reveal a secret, suggest a look at one of them."""
+    command = group.retry_command or group.list_command
+    if masked_urls(command) == command and masked_cause(group.cause) == group.cause:
+        return command
+    return suggested("show", short_id(group.task_id))
 
 
 def tenant_lines(current: Overview, queue: QueueStatus) -> list[str]:
@@ -178,7 +191,7 @@ def job_lines(current: Overview) -> list[str]:
     now = current.as_of
     rows = [("JOB", "TENANT", "TASK", "AGE", "CHUNKS", "EXPIRES IN", "PROGRESS")]
     for job in current.jobs:
-        notes = (one_line(Log(job.progress, job.fraction).progress_line()), unchanged_text(job.unchanged_chunks))
+        notes = (progress_of(Log(job.progress, job.fraction)), unchanged_text(job.unchanged_chunks))
         figures = (ago(now - job.received_at), str(job.chunks), ago(max(0.0, job.deadline - now)))
         names = (subject_of(job.function, job.queue), job.tenant or "", short_id(job.task_id))
         rows.append((*names, *figures, "; ".join(filter(None, notes))))

@@ -23,10 +23,10 @@ from recovery.cli.options import (
     explain_or_exit,
 )
 from recovery.cli.output.terminal import print_error
+from recovery.model.cut_texts import masked_text
 from recovery.model.encoding.conversion import result_as_text
 from recovery.model.encoding.display import escape_multiline, one_line, printable
 from recovery.model.failures import readable
-from recovery.model.secrets import masked_urls
 from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.queue.queue import pauses
@@ -57,7 +57,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool,
     except TimeoutError:
         explanation = call_with_retry(lambda: queue.explain(task_id), until)
         if explanation.task.state in (PENDING, *TASK_PARKED):
-            reason = for_this_database(masked_urls(explanation.next))
+            reason = for_this_database(masked_text(explanation.next))
             print(f"Waiting: {printable(reason)}", file=sys.stderr, flush=True)
         try:
             task = end_within(timeout)
@@ -74,7 +74,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool,
             print(remark, file=sys.stderr, flush=True)
     else:
         command = suggested("show", short_id(task.task_id))
-        why = f": {one_line(masked_urls(task.reason or ''))}" if readable(task.reason) else ""
+        why = f": {one_line(masked_text(task.reason or ''))}" if readable(task.reason) else ""
         hint = " To wait for that task, add --follow." if task.superseded_by else ""
         print_error(f"The task is {task.state}{why}.{hint} See: {command}")
     return int(task.state != DONE)

@@ -14,6 +14,7 @@ from typing import Final, TextIO
 
 from rich.cells import cell_len, chop_cells, set_cell_size
 
+from recovery.model.cut_texts import masked_text
 from recovery.model.encoding.display import escape_multiline, printable
 from recovery.model.secrets import masked_urls
 
@@ -33,7 +34,7 @@ def width() -> int:
 
 
 def _shown(line: str) -> str:
-    return printable(masked_urls(line))
+    return printable(masked_text(line))
 
 
 def cut(text: str, cells_max: int | None = None) -> str:

@@ -1,5 +1,6 @@
 // htmx replaces #live every two seconds. This script keeps the refresh from disturbing a user who reads or types.
 const CLOSED_UPDATES = 8;
+const REPEAT_MILLISECONDS = 2000;
 let isPressed = false;
 let scrolled = [];
 
@@ -73,6 +74,13 @@ document.addEventListener("htmx:afterRequest", ({ detail }) => {
   document.getElementById("offline").hidden = detail.xhr.status === 200;
   const cause = detail.xhr.status === 503 ? "the database is unavailable" : "its last request failed";
   document.querySelector("#offline span").textContent = cause;
+});
+
+// A bulk action sends each batch once. It is safe to repeat after an outage, but a refusal must be shown in full.
+document.addEventListener("htmx:afterRequest", ({ detail: { elt: form, xhr } }) => {
+  if (form.id !== "batch" || xhr.status === 200) return;
+  if (xhr.status === 0 || xhr.status >= 500) setTimeout(() => htmx.trigger(form, "repeat"), REPEAT_MILLISECONDS);
+  else form.submit();
 });
 
 // A form that the Back button restores would count as its first submission again, and do nothing.

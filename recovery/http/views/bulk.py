@@ -11,9 +11,10 @@ import math
 from collections import deque
 from collections.abc import Container, Iterator
 from dataclasses import replace
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final
 
+import sqlalchemy as sa
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -21,10 +22,11 @@ from recovery.errors import NotFound, RateLimited, RecoveryError, WrongState
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import number_of
 from recovery.http.service import actor, own_filter
-from recovery.http.views.forms import filter_texts
+from recovery.http.views.links import resolved, selection_in
 from recovery.http.views.site import Site
 from recovery.http.views.task import can_retry
 from recovery.model.access.rates import parse_rate
+from recovery.model.cut_texts import masked_text
 from recovery.model.filters import COUNTED_MAX, TaskFilter
 from recovery.model.labels import label
 from recovery.model.messages import Access, Actor, AuthContext, Task
@@ -40,7 +42,10 @@ from recovery.queue.selection import (
     spares_started,
     to_cancel,
 )
+from recovery.repositories.sql.retries.retrying import RetrySql, Skip
+from recovery.repositories.sql.unit import Unit
 from recovery.short_ids import SHORT_ID_CHARACTERS, short_id
+from recovery.storage.settings import Settings
 
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "retry": (*TASK_BAD_ENDS, CANCELLED),
@@ -54,26 +59,40 @@ WARNED_MAX: Final = 100
 
 async def confirm(site: Site, request: Request, access: Access) -> Response:
     """Show the confirmation page for a bulk action, with the number of matching tasks."""
-    texts = filter_texts(request)
-    action, wanted = _checked_action(request, TaskFilter.from_texts(texts), access)
+    call = site.service.call
+    selection = await selection_in(site.service, request, access)
+    action, wanted = _checked_action(request, TaskFilter.from_texts(selection.real), access)
     # The form stores the filter with absolute times, and the current time as a cutoff, so later tasks are not affected.
     shown_at = await site.read(database_time)
     now = math.nextafter(shown_at, math.inf)
     bound = "until" if action == "cancel" else "ended_until"
     wanted = replace(wanted, **{bound: min(wanted.arguments().get(bound, now), now)})
     tasks = islice(_matching_tasks(site.service.queue, action, wanted, access), COUNTED_MAX + 1)
-    examples = await site.service.call(lambda: list(islice(tasks, EXAMPLES_MAX)))
-    listed = await site.service.call(
-        lambda: [(task.task_id, label(task), _confirmation_of(task, action, wanted)) for task in chain(examples, tasks)]
-    )
+    listed = await call(lambda: [(task.task_id, label(task), _confirmation_of(task, action, wanted)) for task in tasks])
     names = {task_id: name for task_id, name, _ in listed}
-    values: dict[str, Any] = {"action": action, "wanted": texts, "examples": examples}
-    values |= {"fields": wanted.arguments() | {"total": len(names), "shown_at": shown_at}, "counted_max": COUNTED_MAX}
     task_ids = list(names)[:COUNTED_MAX]
+    skips = await site.read(_skips, task_ids, actor(access), by_index=True) if action == "retry" and task_ids else {}
+    affected = [task_id for task_id in task_ids if task_id not in skips]
+    examples = await call(lambda: list(filter(None, map(site.service.queue.task, affected[:EXAMPLES_MAX]))))
+    fields = wanted.arguments() | selection.parameters_of("tenant", "cause")
+    fields |= {"total": len(names), "shown_at": shown_at}
     # Remember the confirmed ids. An open task can start to match the filter later, for example because another task is
     # cancelled.
-    values["fields"]["confirmed"] = "-".join(confirmation for _, _, confirmation in listed[:COUNTED_MAX])
-    warnings = await site.service.call(site.service.queue.retry_warnings, task_ids if action == "retry" else ())
+    fields["confirmed"] = "-".join(confirmation for _, _, confirmation in listed[:COUNTED_MAX])
+    values: dict[str, Any] = {
+        "action": action,
+        "wanted": selection.shown,
+        "parameters": selection.parameters,
+        "fields": fields,
+        "examples": examples,
+        "counted_max": COUNTED_MAX,
+        "skipped_count": len(skips),
+        "skipped": [
+            {"task_id": task_id, "name": names[task_id], "why": skips[task_id].value}
+            for task_id in islice(filter(skips.__contains__, task_ids), WARNED_MAX)
+        ],
+    }
+    warnings = await call(site.service.queue.retry_warnings, affected if action == "retry" else ())
     ids_by_warnings: dict[tuple[str, ...], list[str]] = {}
     for task_id, lines in warnings.items():
         ids_by_warnings.setdefault(tuple(lines), []).append(task_id)
@@ -82,12 +101,17 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
     return await site.render("confirm", request, access, **values, **await site.details(examples, access))
 
 
+def _skips(connection: sa.Connection, settings: Settings, task_ids: list[str], by: Actor) -> dict[str, Skip]:
+    return RetrySql(Unit(connection, settings)).bulk_skips(task_ids, by)
+
+
 async def act(site: Site, request: Request, access: Access, form: dict[str, str]) -> Response:
     """Apply a bulk action, such as retry or cancel, to the next batch of matching tasks, and show the progress."""
     call = site.service.call
     queue = site.service.queue
     fields: dict[str, Any] = dict(form)
-    action, wanted = _checked_action(request, TaskFilter.from_texts(fields, number_of), access)
+    selection = await resolved(site.service, form, form, access)
+    action, wanted = _checked_action(request, TaskFilter.from_texts(selection.real, number_of), access)
     fields |= {name: _count(fields, name) for name in ("total", "changed", "refused")}
     after = await site.service.find_visible(fields["after"], access) if "after" in fields else None
     has_rate_limit = action == "retry" and access.rate is not None
@@ -115,7 +139,7 @@ async def act(site: Site, request: Request, access: Access, form: dict[str, str]
     except RateLimited:
         has_more = is_held = True
     values: dict[str, Any] = {"action": action, "fields": fields, "has_more": has_more, "counted_max": COUNTED_MAX}
-    return await site.render("progress", request, access, wanted=filter_texts(request), is_held=is_held, **values)
+    return await site.render("progress", request, access, is_held=is_held, **values)
 
 
 async def _retry_or_resolve(
@@ -135,7 +159,7 @@ async def _retry_or_resolve(
     fields["refused"] += len(errors)
     fields["after"] = list(batch)[-1]
     if errors:
-        fields["error"] = str(errors[0])
+        fields["error"] = masked_text(str(errors[0]))
 
 
 def _is_done(task: Task | None, action: str) -> bool:

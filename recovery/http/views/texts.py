@@ -7,17 +7,15 @@ import re
 import time
 from datetime import datetime
 from typing import Any, Final
-from urllib.parse import urlencode
 
 from markupsafe import Markup, escape
 
 from recovery import system
+from recovery.model.cut_texts import masked_text
 from recovery.model.encoding.display import escape_multiline
 from recovery.model.excerpts import with_sizes
 from recovery.model.messages import Task
-from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, KEY_HELD, WILL_EXPIRE, Concern, FailureGroup
 from recovery.model.secrets import MASK, masked, masked_urls
-from recovery.model.states import OPEN, OUTCOME_UNKNOWN, PENDING, RETRYING, TASK_BAD_ENDS
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
@@ -38,35 +36,17 @@ def at_own_frame(traceback: str) -> tuple[str, str, str]:
     return ("", "", traceback) if frame is None else (traceback[: frame.start()], frame[0], traceback[frame.end() :])
 
 
-def list_of(concern: Concern) -> str | None:
-    """Return a link from a "Needs attention" entry to the affected tasks, or None if no filter selects them."""
-    if concern.kind in TASK_BAD_ENDS:
-        return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
-    if concern.queue is not None:
-        state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE, KEY_HELD) else PENDING
-        criteria = {"queue": concern.queue, "state": state, "function": concern.function, "tenant": concern.tenant}
-        return f"/tasks?{urlencode({name: value for name, value in criteria.items() if value})}"
-    return f"/tasks?state={concern.kind}" if concern.kind in (RETRYING, OUTCOME_UNKNOWN) else None
-
-
-def filter_of(group: FailureGroup, state: str) -> str:
-    """Return the query string that filters the task list to one group of similar failures."""
-    since = None if state == RETRYING else f"{BAD_END_HOURS}h"
-    criteria = {"state": state, "ended_since": since, "function": group.function, "queue": group.queue}
-    return urlencode({name: value for name, value in criteria.items() if value} | {"cause": group.cause})
-
-
 def printable(value: object) -> object:
     """Mask the URLs in a template value, and escape its unprintable characters.
 
     HTML that is marked as safe (`Markup`) is returned unchanged. So a link's address needs the filter `e`.
     """
     is_text = isinstance(value, str) and not hasattr(value, "__html__")
-    return escape_multiline(masked_urls(str(value))) if is_text else value
+    return escape_multiline(masked_text(str(value))) if is_text else value
 
 
 def whole(text: str) -> Markup:
-    """Return a text as HTML, without masking it. A mask could hide a command from the person who answers."""
+    """Return a text as HTML, without masking it: it is masked already, or a mask could hide a command in a question."""
     return escape(escape_multiline(text))
 
 

@@ -22,14 +22,14 @@ from recovery.operations.workload_statistics import WorkloadSql
 from recovery.repositories.sql.common import Sql
 from recovery.repositories.sql.delivery.notices import of_notice
 from recovery.repositories.sql.delivery.replies import ReplySql
-from recovery.repositories.sql.entries import RESOLVE, RETRY, TASK, EntryKind, last_failed_at, of_last_attempt
+from recovery.repositories.sql.entries import TASK, EntryKind, last_failed_at, of_last_attempt
 from recovery.repositories.sql.messages.keys import blocked_tasks
 from recovery.repositories.sql.retention.deleted_runs import DeletedRunSql
 from recovery.repositories.sql.retries.put_off import is_put_off
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.schedules.declarations import DeclarationSql, is_live
 from recovery.repositories.sql.stopping import StoppingSql
-from recovery.repositories.sql.tasks.lists import function_name, has_state
+from recovery.repositories.sql.tasks.lists import function_name, has_state, is_unsettled
 from recovery.repositories.sql.unit import Unit
 from recovery.repositories.sql.workflows.questions import is_open_question
 from recovery.storage.backends.sql import unindexed_number
@@ -210,13 +210,7 @@ class ConcernSql(Sql):
         tasks = self.tables.tasks
         # SQLite uses a partial index only if the query repeats its full condition.
         is_indexed = in_state(tasks, *states.TASK_BAD_ENDS)
-        # A caller either handles the failure of its call, or fails and is counted itself.
-        return is_indexed & self._is_wanted & tasks.c.caller.is_(None) & ~self._is_settled(tasks.c.number)
-
-    def _is_settled(self, number: sa.ColumnElement[int]) -> sa.ColumnElement[bool]:
-        journal = self.tables.journal
-        settlement = (journal.c.number == number, journal.c.subject.in_((RETRY, RESOLVE)))
-        return sa.select(journal.c.number).where(*settlement).limit(1).scalar_subquery().is_not(None)
+        return is_indexed & self._is_wanted & is_unsettled(self.tables)
 
     def retry_counts(self) -> dict[Subject, int]:
         """Count the tasks that are waiting for an automatic retry, by function."""

@@ -59,6 +59,13 @@ def in_thread(function, *arguments):
         return pool.submit(function, *arguments).result()
 
 
+def sign_in(page, url, token, name="boss"):
+    page.goto(f"{url}/")
+    page.get_by_label("Token").fill(token)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("button", name=f"Sign out ({name})")).to_be_visible()
+
+
 def press(page, button, why=None):
     """Open the question behind a button, and confirm it."""
     page.get_by_text(button, exact=True).click()

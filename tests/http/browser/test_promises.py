@@ -8,18 +8,11 @@ from playwright.sync_api import expect
 
 from recovery import App, Message, Queue
 from recovery.http.views import chart
-from tests.http.browser.browsing import behind_nginx, forget_refusals, look, press
+from tests.http.browser.browsing import behind_nginx, forget_refusals, look, press, sign_in
 from tests.http.browser.browsing import page as page
 from tests.plugins.service import Api, ApiInThread
 
 pytestmark = [pytest.mark.release(part="web"), pytest.mark.long_module]
-
-
-def sign_in(page, url, token):
-    page.goto(f"{url}/")
-    page.get_by_label("Token").fill(token)
-    page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("button", name="Sign out (boss)")).to_be_visible()
 
 
 @pytest.fixture

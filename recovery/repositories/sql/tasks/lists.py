@@ -21,13 +21,14 @@ from recovery.model.fields import TIME
 from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.sql.common import Sql, by_number, first_by
-from recovery.repositories.sql.entries import CAUSE, RETRY, TASK, EntryKind, of_last_attempt
+from recovery.repositories.sql.entries import CAUSE, RESOLVE, RETRY, TASK, EntryKind, of_last_attempt
 from recovery.repositories.sql.large_values import PAYLOAD, is_excerpt_of, or_excerpt, size_of
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.queries import as_task, decoded, stored_reason, stored_tasks
 from recovery.repositories.sql.retries.unknown_outcomes import awaits_settling
 from recovery.repositories.sql.rows import StoredTaskRow
 from recovery.repositories.sql.tasks.time_ranges import TimeRanges, time_conditions
+from recovery.repositories.sql.unit import Unit
 from recovery.storage.backends.sql import is_any, text_after, unindexed_text
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
@@ -59,6 +60,10 @@ class ListSql(Sql):
 
     # When filtering by function, cause or argument, SQL only selects candidates, and Python does the exact match. The
     # database's JSON functions cannot be used, because they fail on a NUL character.
+
+    def __init__(self, unit: Unit, *, only_unsettled: bool = False) -> None:
+        super().__init__(unit)
+        self._restrictions = [is_unsettled(self.tables)] if only_unsettled else []
 
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         """Return a page of the tasks that match a filter. A running task with an expired lease is shown as pending."""
@@ -118,7 +123,7 @@ class ListSql(Sql):
         """
         tasks = self.tables.tasks
         journal = self.tables.journal
-        conditions = _conditions(self.tables, wanted)
+        conditions = [*_conditions(self.tables, wanted), *self._restrictions]
         if not with_retried:
             retry = sa.select(journal.c.number).where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
             conditions.append(
@@ -183,7 +188,7 @@ class ListSql(Sql):
     ) -> sa.Select[Any]:
         tasks = self.tables.tasks
         has_message = by_number(self.tables.inbox.c.number, self.tables.inbox, tasks).is_not(None)
-        conditions = [numbers, *_conditions(self.tables, wanted), has_message]
+        conditions = [numbers, *_conditions(self.tables, wanted), *self._restrictions, has_message]
         if after is not None:
             last = self._number_of(after, newest)
             conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
@@ -257,6 +262,15 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
         case _:
             condition = (tasks if name in tasks.c else inbox).c[name] == value
     return condition
+
+
+def is_unsettled(tables: Tables) -> sa.ColumnElement[bool]:
+    """Build the SQL condition that a task's failure would need attention: nobody has retried or resolved the task."""
+    journal = tables.journal
+    settlement = (journal.c.number == tables.tasks.c.number, journal.c.subject.in_((RETRY, RESOLVE)))
+    is_settled = sa.select(journal.c.number).where(*settlement).limit(1).scalar_subquery().is_not(None)
+    # A caller either handles the failure of its call, or fails and is counted itself.
+    return tables.tasks.c.caller.is_(None) & ~is_settled
 
 
 def may_have_function(payload: sa.ColumnElement[str], name: str) -> sa.ColumnElement[bool]:
