@@ -25,6 +25,19 @@ def test_8_17_signing_out_ends_a_links_session_and_no_other(command):
         assert [api.page("/tasks", Cookie=cookie)[0] for cookie in cookies] == [303, 303, 200, 200]
 
 
+@pytest.mark.slow
+def test_8_17_a_links_cookie_is_no_token_and_signing_out_revokes_the_links_token(database_url):
+    with ApiInThread(database_url) as api, ApiInThread(database_url) as other:
+        cookie = api.page(api.pages.link("boss"))[2]["set-cookie"].partition(";")[0]
+        secret = cookie.removeprefix("recovery=").removesuffix(".link")
+        assert api.call("GET", "/v1/tasks", token=secret)[0] == 401
+        assert api.page("/login", f"token={secret}")[0] == 403
+        cookie_of_last_release = f"recovery={api.queue.create_token('ada', operates=True)}.link"
+        for signed_in in (cookie, cookie_of_last_release):
+            sign_out(other, signed_in)
+        assert api.queue.tokens() == []
+
+
 def sign_in(api, token):
     return api.page("/login", f"token={token}")[2]["set-cookie"].partition(";")[0]
 

@@ -29,6 +29,8 @@ SESSION_PREFIX = "session_"
 A session is stored like a token that has no name and has always been expired, so it never passes for one.
 Its `rights` is the hash of the token that was used to sign in.
 """
+OWNING_SESSION_PREFIX = SESSION_PREFIX + "link."
+"""Begins the secret of a session whose token was created only for it. Nobody can add this to another secret."""
 SESSION_SECONDS = 43_200.0
 
 
@@ -82,18 +84,22 @@ class TokenSql(Sql):
         self.execute(sa.insert(self.tables.tokens).values(token_hash=content_hash(token), **values))
         return token
 
-    def begin_session(self, token: str) -> str:
-        """Return a new secret that stands for a token on the web page."""
+    def begin_session(self, token: str, *, owns_token: bool) -> str:
+        """Return a new secret that stands for a token on the web page. With `owns_token`, its end revokes the token."""
         self._delete_ended_sessions()
-        session = SESSION_PREFIX + secrets.token_urlsafe(32)
+        prefix = OWNING_SESSION_PREFIX if owns_token else SESSION_PREFIX
+        session = prefix + secrets.token_urlsafe(32)
         values = {"name": "", "rights": content_hash(token), "created_at": NOW, "expires_at": 0.0}
         self.execute(sa.insert(self.tables.tokens).values(token_hash=content_hash(session), **values))
         return session
 
     def end_session(self, session: str) -> None:
-        """Delete a session, or the token of a sign-in link."""
+        """Delete a session, and a token that it owns. After a sign-in link of 0.13.0, `session` is that token."""
         tokens = self.tables.tokens
-        self.execute(sa.delete(tokens).where(tokens.c.token_hash == content_hash(session)))
+        is_session = tokens.c.token_hash == content_hash(session)
+        token_hash = self.execute(sa.delete(tokens).where(is_session).returning(tokens.c.rights)).scalar()
+        if session.startswith(OWNING_SESSION_PREFIX):
+            self.execute(sa.delete(tokens).where(tokens.c.token_hash == token_hash))
 
     def _delete_ended_sessions(self) -> None:
         tokens = self.tables.tokens
