@@ -16,8 +16,9 @@ from recovery.worker.execution import blocked_loop, keeper
 
 @pytest.fixture
 def block(monkeypatch):
-    """Return a function that blocks for some of the watch's seconds. One of those passes with each check."""
+    """Return a function that blocks for some of the watch's seconds. Each check ends one, and no others pass."""
     seconds = 0
+    until = 0
     checked = threading.Condition()
     check = blocked_loop.BlockedLoopWatch.check
 
@@ -25,10 +26,11 @@ def block(monkeypatch):
         nonlocal seconds
         with checked:
             check(*arguments)
-            seconds += 1
+            seconds = min(seconds + 1, until)
             checked.notify_all()
 
     def block(for_seconds):
+        nonlocal until
         with checked:
             until = seconds + for_seconds
             assert checked.wait_for(lambda: seconds >= until, 60)
@@ -120,9 +122,13 @@ def test_4_13_a_helper_that_blocks_outside_the_functions_stack_is_named(queue, b
 def test_4_13_the_remedies_and_shorter_blocks_get_no_warning(queue, block, warnings):
     app = App()
 
+    def block_once_awaited(loop):
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
+        block(8)
+
     @app.task
     async def in_thread():
-        await asyncio.to_thread(block, 8)
+        await asyncio.to_thread(block_once_awaited, asyncio.get_running_loop())
 
     @app.task
     def plain():
