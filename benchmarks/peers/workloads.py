@@ -14,17 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from driver import (  # type: ignore[import-not-found]
-    COUNTED,
-    MARKS,
-    TASKS_WRONG,
-    WORKERS_CONNECTIONS,
-    Worker,
-    counter,
-    mark,
-    marks,
-    wait_until,
-)
+from driver import COUNTED, MARKS, TASKS_WRONG, WORKERS_CONNECTIONS, Worker, counter, mark, marks, wait_until  # type: ignore[import-not-found]
 
 CREATE_ORDERS = "CREATE TABLE orders (id integer PRIMARY KEY, state text)"
 FILL_ORDERS = (

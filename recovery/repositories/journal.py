@@ -7,9 +7,7 @@ from recovery.repositories.async_base import AsyncRepositoryBase, awaited
 from recovery.repositories.base_classes import RepositoryBase
 from recovery.repositories.sql.lookups import LookupSql
 from recovery.repositories.sql.queries import as_task
-from recovery.repositories.sql.tasks.history import (
-    history_of,
-)
+from recovery.repositories.sql.tasks.history import history_of
 from recovery.repositories.sql.unit import Unit
 
 

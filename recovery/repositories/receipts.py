@@ -11,10 +11,7 @@ from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.model.messages import Receipt
 from recovery.repositories.async_base import AsyncRepositoryBase, awaited
 from recovery.repositories.base_classes import MethodsBase, RepositoryBase
-from recovery.repositories.sql.delivery.effects import (
-    Apply,
-    EffectSql,
-)
+from recovery.repositories.sql.delivery.effects import Apply, EffectSql
 from recovery.storage import backends
 from recovery.storage.backends.base import translate
 from recovery.storage.callers.execution_options import set_plain_options

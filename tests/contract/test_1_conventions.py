@@ -11,16 +11,7 @@ import time
 
 import pytest
 
-from recovery import (
-    AsyncQueue,
-    AsyncReceiver,
-    Fenced,
-    ManualClock,
-    PayloadCollision,
-    Queue,
-    Receipt,
-    Receiver,
-)
+from recovery import AsyncQueue, AsyncReceiver, Fenced, ManualClock, PayloadCollision, Queue, Receipt, Receiver
 from tests.plugins.queues import AUTH, SETTINGS, also_async, envelope
 
 PATIENCE_SECONDS = 30

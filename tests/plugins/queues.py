@@ -10,15 +10,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from recovery import (
-    AsyncQueue,
-    AuthContext,
-    Envelope,
-    ManualClock,
-    Queue,
-    Receiver,
-    open_engine,
-)
+from recovery import AsyncQueue, AuthContext, Envelope, ManualClock, Queue, Receiver, open_engine
 from recovery.storage.backends import parse_url
 
 AUTH = AuthContext("agent-a")

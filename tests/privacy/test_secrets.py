@@ -10,15 +10,7 @@ from functools import partial
 import pytest
 import sqlalchemy as sa
 
-from recovery import (
-    AsyncQueue,
-    Queue,
-    Receiver,
-    RecoveryError,
-    StatementFailed,
-    migrate,
-    open_engine,
-)
+from recovery import AsyncQueue, Queue, Receiver, RecoveryError, StatementFailed, migrate, open_engine
 from recovery.__main__ import main
 from recovery.model.secrets import Secrets as KnownSecrets
 from tests.plugins.databases import only_postgresql

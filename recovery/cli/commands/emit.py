@@ -9,11 +9,7 @@ from typing import Annotated
 import typer
 
 from recovery import PayloadCollision, Unauthorized
-from recovery.cli.options import (
-    AsJson,
-    DatabaseOrService,
-    Sender,
-)
+from recovery.cli.options import AsJson, DatabaseOrService, Sender
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.display import printable
 from recovery.model.encoding.parsing import parsed_json

@@ -12,13 +12,7 @@ import typer
 
 from recovery import Explanation, Queue
 from recovery.cli.commands.tasks import latest_retry
-from recovery.cli.options import (
-    AsJson,
-    DatabaseOrService,
-    TaskId,
-    call_with_retry,
-    explain_or_exit,
-)
+from recovery.cli.options import AsJson, DatabaseOrService, TaskId, call_with_retry, explain_or_exit
 from recovery.model.cut_texts import masked_output, progress_of
 from recovery.model.encoding.display import escape_multiline, one_line
 from recovery.model.logs import Log

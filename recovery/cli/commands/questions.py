@@ -13,12 +13,7 @@ import typer
 
 from recovery import Queue, Task, Unauthorized, WrongState
 from recovery.agents.programs.supervisor import MARK
-from recovery.cli.options import (
-    AsJson,
-    By,
-    DatabaseOrService,
-    explain_or_exit,
-)
+from recovery.cli.options import AsJson, By, DatabaseOrService, explain_or_exit
 from recovery.cli.output.terminal import error_text, quotation, wrapped
 from recovery.model.access.answering import may_answer
 from recovery.model.durations import clock_time

@@ -25,14 +25,7 @@ from recovery.cli.commands.actions import (
 )
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
-from recovery.cli.options import (
-    AsJson,
-    By,
-    DatabaseOrService,
-    Why,
-    explain_or_exit,
-    message_name,
-)
+from recovery.cli.options import AsJson, By, DatabaseOrService, Why, explain_or_exit, message_name
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.excerpts import Reading, reading

@@ -11,17 +11,8 @@ from typing import Annotated, Final
 
 import typer
 
-from recovery import (
-    Queue,
-    Task,
-)
-from recovery.cli.options import (
-    AsJson,
-    DatabaseOrService,
-    call_with_retry,
-    duration_option,
-    explain_or_exit,
-)
+from recovery import Queue, Task
+from recovery.cli.options import AsJson, DatabaseOrService, call_with_retry, duration_option, explain_or_exit
 from recovery.cli.output.terminal import print_error
 from recovery.model.cut_texts import masked_text
 from recovery.model.encoding.conversion import result_as_text

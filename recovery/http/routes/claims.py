@@ -8,32 +8,13 @@ from typing import Annotated, Any, Final, TypeAlias
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    ANY,
-    TEXT,
-)
-from recovery.http.inputs import (
-    BEGAN,
-    DELAY,
-    OWN_CLAIM,
-    RETRYABLE,
-    THEN,
-)
+from recovery.http.fields import ANY, TEXT
+from recovery.http.inputs import BEGAN, DELAY, OWN_CLAIM, RETRYABLE, THEN
 from recovery.http.problems import JsonResponse
-from recovery.http.requests import (
-    parse_json,
-)
+from recovery.http.requests import parse_json
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    INTEGER,
-    KEY,
-    NUMBER,
-    object_of,
-)
-from recovery.model.messages import (
-    Claim,
-    Message,
-)
+from recovery.http.schemas import INTEGER, KEY, NUMBER, object_of
+from recovery.model.messages import Claim, Message
 from recovery.model.states import DONE, TASK_STATES
 
 routes: Final = Routes()

@@ -7,27 +7,13 @@ from typing import Annotated, Any, Final
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    Field,
-)
-from recovery.http.inputs import (
-    OPTIONS,
-    PAYLOAD,
-    task_in_path,
-)
+from recovery.http.fields import Field
+from recovery.http.inputs import OPTIONS, PAYLOAD, task_in_path
 from recovery.http.problems import JsonResponse
-from recovery.http.requests import (
-    checked_target,
-)
+from recovery.http.requests import checked_target
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    KEY,
-    ref,
-)
-from recovery.model.messages import (
-    Access,
-    Task,
-)
+from recovery.http.schemas import KEY, ref
+from recovery.model.messages import Access, Task
 
 routes: Final = Routes()
 

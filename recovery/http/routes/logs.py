@@ -8,29 +8,14 @@ from typing import Annotated, Final
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    TEXT,
-    Field,
-    Fields,
-    fields_schema,
-    read_strictly,
-)
-from recovery.http.inputs import (
-    task_in_path,
-)
+from recovery.http.fields import TEXT, Field, Fields, fields_schema, read_strictly
+from recovery.http.inputs import task_in_path
 from recovery.http.problems import JsonResponse, Problem
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    schema_of,
-)
+from recovery.http.schemas import schema_of
 from recovery.model.logs import Log, checked_progress, storable_end
-from recovery.model.messages import (
-    Access,
-    Task,
-)
-from recovery.model.validation import (
-    checked_int,
-)
+from recovery.model.messages import Access, Task
+from recovery.model.validation import checked_int
 
 routes: Final = Routes()
 END_MAX: Final = 2**44

@@ -8,21 +8,11 @@ from typing import Annotated, Final
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    TEXT,
-    in_query,
-)
-from recovery.http.inputs import (
-    VisibleTask,
-)
+from recovery.http.fields import TEXT, in_query
+from recovery.http.inputs import VisibleTask
 from recovery.http.problems import JsonResponse
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    STRING,
-    list_of,
-    object_of,
-    ref,
-)
+from recovery.http.schemas import STRING, list_of, object_of, ref
 from recovery.http.service import task_json
 from recovery.model.states import DONE
 

@@ -10,38 +10,17 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    Field,
-    Parameter,
-    flag_in_query,
-    in_path,
-    parameter_description,
-)
-from recovery.http.inputs import (
-    WAIT,
-    WORKER,
-)
+from recovery.http.fields import Field, Parameter, flag_in_query, in_path, parameter_description
+from recovery.http.inputs import WAIT, WORKER
 from recovery.http.problems import JsonResponse, Problem
-from recovery.http.requests import (
-    owner_prefix,
-)
+from recovery.http.requests import owner_prefix
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    KEY,
-    STRING,
-    list_of,
-    schema_of,
-)
+from recovery.http.schemas import KEY, STRING, list_of, schema_of
 from recovery.http.service import check_may_work
 from recovery.model.inputs.new_limits import NewLimits
-from recovery.model.messages import (
-    Claim,
-    QueueStatus,
-)
+from recovery.model.messages import Claim, QueueStatus
 from recovery.model.queue_limits import UNCHANGED, Unchanged
-from recovery.model.validation import (
-    checked_names,
-)
+from recovery.model.validation import checked_names
 
 routes: Final = Routes()
 QUEUE: Final = routes.named("Queue", schema_of(QueueStatus))

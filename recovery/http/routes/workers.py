@@ -8,42 +8,15 @@ from typing import Annotated, Any, Final, TypeAlias
 from starlette.responses import Response
 
 from recovery.http.context import Context
-from recovery.http.fields import (
-    TEXT,
-    Field,
-    Fields,
-    checked_type,
-    fields_schema,
-    in_path,
-    objects_field,
-    read_strictly,
-)
-from recovery.http.inputs import (
-    read_worked_queues,
-)
+from recovery.http.fields import TEXT, Field, Fields, checked_type, fields_schema, in_path, objects_field, read_strictly
+from recovery.http.inputs import read_worked_queues
 from recovery.http.problems import JsonResponse
-from recovery.http.requests import (
-    owner_prefix,
-)
+from recovery.http.requests import owner_prefix
 from recovery.http.routing import Routes
-from recovery.http.schemas import (
-    INTEGER,
-    KEY,
-    NUMBER,
-    list_of,
-    object_of,
-    schema_of,
-)
+from recovery.http.schemas import INTEGER, KEY, NUMBER, list_of, object_of, schema_of
 from recovery.http.service import check_may_work
-from recovery.model.messages import (
-    Access,
-    WorkerPause,
-    WorkerSlots,
-)
-from recovery.model.validation import (
-    NAMES_MAX,
-    checked_text,
-)
+from recovery.model.messages import Access, WorkerPause, WorkerSlots
+from recovery.model.validation import NAMES_MAX, checked_text
 from recovery.remote.protocol import PROTOCOL, REPORTED_SETTINGS
 
 routes: Final = Routes()

@@ -24,10 +24,7 @@ from recovery.worker import endings
 from recovery.worker.batches.merged_calls import MergedCall
 from recovery.worker.execution import contexts
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
-from recovery.worker.execution.handler_threads import (
-    HandlerThreads,
-    run_now,
-)
+from recovery.worker.execution.handler_threads import HandlerThreads, run_now
 from recovery.worker.execution.state import WorkerState
 from recovery.worker.sessions.open_transactions import with_closing
 

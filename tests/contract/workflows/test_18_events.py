@@ -6,15 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from recovery import (
-    CallFailed,
-    InvalidEnvelope,
-    Misconfigured,
-    PayloadCollision,
-    Queue,
-    Unauthorized,
-    WrongState,
-)
+from recovery import CallFailed, InvalidEnvelope, Misconfigured, PayloadCollision, Queue, Unauthorized, WrongState
 from recovery.agents.command import CommandHandler
 from recovery.testing import run_claimable, run_request
 from recovery.worker.workflows.rehearsal import rehearse

@@ -14,14 +14,7 @@ from recovery import Queue, Webhook
 from recovery.cli.command import CommandOptions, DatabaseCommand, OptionsCommand
 from recovery.cli.input.files import read_secret
 from recovery.cli.input.mistakes import Mistakes, OptionError
-from recovery.cli.options import (
-    AsJson,
-    BudgetUsd,
-    Database,
-    Rate,
-    duration_option,
-    open_database,
-)
+from recovery.cli.options import AsJson, BudgetUsd, Database, Rate, duration_option, open_database
 from recovery.cli.output.terminal import print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
 from recovery.model.durations import ago, clock_time
