@@ -4,6 +4,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextvars import copy_context
+from functools import partial
 
 import pytest
 
@@ -83,8 +84,11 @@ def test_4_13_each_job_and_the_handler_get_their_own_interruption(run, task, poo
 
     @task
     def work():
+        has_timed_out = threading.Event()
+        job = partial(stops_after, has_timed_out)
+        jobs = [pool.submit(copy_context().run, job) if has_context else pool.submit(job) for _ in range(3)]
         time_out()
-        jobs = [pool.submit(copy_context().run, stops) if has_context else pool.submit(stops) for _ in range(3)]
+        has_timed_out.set()
         answers.extend(job.result() for job in jobs)
         answers.append(stops())
 
@@ -121,6 +125,41 @@ def test_4_13_a_cleanup_after_the_interruption_runs_to_its_end(run, task, pool, 
 
     assert run(work).state == "failed"
     assert answers == [False] * 3
+
+
+def test_4_13_a_cleanup_runs_to_its_end_if_the_handler_has_not_read_its_stopped_job(run, task, pool, time_out):
+    """Leaving `with pool:` waits for the jobs too, without raising their exceptions."""
+    answers = []
+
+    @task
+    def work():
+        time_out()
+        try:
+            wait([pool.submit(raise_if_interrupted)])
+        finally:
+            answers.append(pool.submit(stops).result())
+
+    assert run(work).state == "failed"
+    assert answers == [False]
+
+
+def test_4_13_a_stopped_job_does_not_end_the_loop_in_which_a_plain_function_awaits_it(run, task, pool, time_out):
+    outcomes = []
+
+    async def render():
+        await asyncio.get_running_loop().run_in_executor(pool, raise_if_interrupted)
+
+    async def service():
+        outcomes.extend(await asyncio.gather(render(), asyncio.sleep(0, "served"), return_exceptions=True))
+
+    @task
+    def work():
+        time_out()
+        asyncio.run(service())
+
+    assert run(work).state == "failed"
+    assert isinstance(outcomes[0], asyncio.CancelledError)
+    assert outcomes[1] == "served"
 
 
 @pytest.mark.parametrize("has_context", [False, True])
