@@ -180,6 +180,137 @@ def test_4_13_a_job_that_outlives_its_attempt_goes_on(run, task, pool, time_out,
     assert "Warning" not in caplog.text
 
 
+def in_a_with_block(job, pool):
+    with ThreadPoolExecutor(1) as own_pool:
+        own_pool.submit(job)
+
+
+def until_it_has_ended(job, pool):
+    wait([pool.submit(job)])
+
+
+@pytest.fixture
+def upload(time_out):
+    """A job that is stopped before it has done its work."""
+
+    def job():
+        time_out()
+        raise_if_interrupted()
+
+    return job
+
+
+def test_4_13_leaving_the_pool_of_a_stopped_job_stops_the_handler(run, task, upload, pool):
+    """So it cannot record anywhere that the work is done, and its `finally` is a cleanup."""
+    events = []
+
+    @task
+    def work():
+        try:
+            in_a_with_block(upload, pool)
+            events.append("marked as uploaded")
+        finally:
+            events.append(stops())
+
+    assert (run(work).state, events) == ("failed", [False])
+
+
+@pytest.mark.parametrize("is_stopped", [True, False])
+@pytest.mark.parametrize("record", ["checkpoint", "send", "send_all", "emit", "finish"])
+def test_4_13_a_handler_records_nothing_after_its_job_was_stopped(shop, run, app, time_out, pool, record, is_stopped):
+    """A handler that is only late, and whose jobs have done their work, still may."""
+    recorded = []
+
+    @app.task(timeout_seconds=TIMEOUT_SECONDS, max_attempts=1, claim=True)
+    def work(claim):
+        time_out()
+        until_it_has_ended(raise_if_interrupted if is_stopped else int, pool)
+        calls = {
+            "checkpoint": lambda: shop.checkpoint(claim, "uploaded"),
+            "send": lambda: shop.send("mail", {}),
+            "send_all": lambda: shop.send_all([recovery.Message("mail", {})]),
+            "emit": lambda: shop.emit("uploaded", to="default"),
+            "finish": lambda: shop.finish(claim, "uploaded"),
+        }
+        calls[record]()
+        recorded.append(record)
+
+    run(work)
+    assert recorded == ([] if is_stopped else [record])
+
+
+@pytest.mark.parametrize("wait_for_job", [in_a_with_block, until_it_has_ended])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_4_13_a_step_whose_job_was_stopped_runs_again(shop, run, app, clock, upload, pool, wait_for_job, is_async):
+    runs = []
+
+    def upload_all():
+        runs.append("began")
+        wait_for_job(upload if len(runs) == 1 else lambda: runs.append("uploaded"), pool)
+
+    def plain(task):
+        task.once(upload_all)
+
+    async def coroutine(task):
+        await task.once(upload_all)
+
+    register = app.task(name="work", steps=True, timeout_seconds=TIMEOUT_SECONDS, backoff=0)
+    task_id = run(register(coroutine if is_async else plain)).task_id
+    assert Worker(shop, app).step()
+    assert (shop.task(task_id).state, runs) == ("done", ["began", "began", "uploaded"])
+
+
+@pytest.mark.parametrize("style", ["run_in_executor", "pool in to_thread", "not awaited"])
+def test_4_13_a_job_that_was_cancelled_is_stopped_after_its_attempt(shop, app, task, pool, clock, style):
+    """Otherwise it would overlap the next attempt. One that nobody has awaited may be serving other tasks."""
+    has_ended, has_asked, answers = threading.Event(), threading.Event(), []
+
+    def job():
+        clock.advance(TIMEOUT_SECONDS + 1)
+        answers.append(stops_after(has_ended))
+        has_asked.set()
+
+    @task
+    async def work():
+        if style == "pool in to_thread":
+            await asyncio.to_thread(until_it_has_ended, job, pool)
+        future = asyncio.get_running_loop().run_in_executor(pool, job)
+        await (future if style == "run_in_executor" else asyncio.Event().wait())
+
+    async def main():
+        await Worker(shop, app).run_async(once=True)
+        has_ended.set()
+        assert await asyncio.to_thread(has_asked.wait, 30)
+
+    shop.send(work.message())
+    asyncio.run(main())
+    assert answers == [style != "not awaited"]
+
+
+def test_4_39_progress_spares_a_cleanup_in_to_thread(database_url):
+    app, events = App(url=database_url, principal="shop"), []
+
+    def clean_up():
+        handlers.progress("cleaning up")
+        events.append("cleaned up")
+
+    @app.task(claim=True)
+    async def export(claim):
+        try:
+            await app.get_async_queue().cancel(claim.task_id)
+            await asyncio.Event().wait()
+        finally:
+            try:
+                await asyncio.to_thread(clean_up)
+            finally:
+                events.append("ended")
+
+    export.send()
+    with EmbeddedWorker(app):
+        wait_for(lambda: "ended" in events)
+    assert events == ["cleaned up", "ended"]
+
+
 def test_5_15_a_job_for_which_its_task_waits_is_stopped(run, task, pool, clock):
     """A task with a key stays running until its jobs have ended, although its coroutine was cancelled."""
     jobs = []
