@@ -1,6 +1,7 @@
 """What counts as a step's input, and which changes to it a replay restores (clauses 11.25 and 11.37)."""
 
 import base64
+import functools
 import logging
 import threading
 from dataclasses import dataclass, field, make_dataclass
@@ -269,6 +270,26 @@ def test_11_37_a_step_with_lost_changes_keeps_the_keys_of_its_result(queue):
 LOG = logging.getLogger("shop")
 
 
+class Mailer:
+    def __init__(self):
+        self.log = LOG
+        self.sent = []
+
+    def send(self):
+        self.ticket = f"ticket-{len(self.sent)}"
+        self.sent.append("mail")
+
+
+class Mailers:
+    default = Mailer()
+
+
+MAILERS = {"eu": Mailer()}
+SERVICES = Plain(mailer=Mailer())
+get_mailer = functools.cache(Mailer)
+mailer_in = functools.lru_cache(maxsize=4)(lambda region: Mailer())
+
+
 def redeem(cart):
     cart.cents -= 10
 
@@ -282,12 +303,10 @@ def redeem(cart):
         (lambda _: Plain(log=LOG, cart=Plain(cents=100)), lambda order: redeem(order.cart)),
         (lambda _: Plain(log=LOG, lines=[]), lambda cart: cart.lines.append("voucher")),
         (lambda _: Job(LOG), lambda job: setattr(job, "cents", 90)),
-        (
-            lambda _: (Plain(log=LOG, cents=100), Plain(log=LOG)),
-            lambda pair: [redeem(pair[0]), setattr(pair[1], "token", "marked-value")],
-        ),
+        (lambda _: Plain(log=LOG, cents=100), lambda cart: vars(cart).update(cents=90, token="marked-value")),
+        (lambda _: Plain(log=LOG, cents=100, mailer=get_mailer()), lambda cart: [redeem(cart), cart.mailer.send()]),
     ],
-    ids=["logger", "adapter", "inner logger", "inner object", "list", "dataclass", "beside a login"],
+    ids=["logger", "adapter", "inner logger", "inner object", "list", "dataclass", "with a token", "with a client"],
 )
 def test_11_37_a_logger_does_not_hide_a_change(queue, make, step):
     task = ending(queue, make, step)
@@ -298,16 +317,61 @@ def test_11_37_a_logger_does_not_hide_a_change(queue, make, step):
     ("make", "step"),
     [
         (lambda run: Plain(log=LOG, request=run), lambda client: client.log.info("Paid.")),
-        (lambda _: Plain(log=LOG, token=None), lambda client: vars(client).update(token="marked-value", expires_at=9)),
-        (lambda _: Plain(log=LOG, headers={}), lambda client: client.headers.update(Authorization="marked-value")),
-        (lambda _: Plain(log=LOG, login=Plain()), lambda client: setattr(client.login, "_token", "marked-value")),
         (lambda _: Plain(log=LOG, calls=[]), lambda client: [client.connect(), client.calls.append(1)]),
         (lambda _: Plain(log=None), lambda cart: setattr(cart, "log", LOG)),
     ],
-    ids=["request id", "token", "header", "inner token", "connection", "new logger"],
+    ids=["request id", "connection", "new logger"],
 )
-def test_11_37_a_client_with_a_logger_may_log_in(queue, make, step):
+def test_11_37_a_client_with_a_logger_may_log_and_connect(queue, make, step):
     assert ending(queue, make, step).state == "done"
+
+
+SHARED_MAILERS = {
+    "cached function": get_mailer,
+    "bounded cache": lambda: mailer_in("eu"),
+    "dict": lambda: MAILERS["eu"],
+    "attribute": lambda: SERVICES.mailer,
+    "class": lambda: Mailers.default,
+}
+
+
+@pytest.mark.parametrize("fetch", SHARED_MAILERS.values(), ids=SHARED_MAILERS)
+def test_11_37_a_shared_client_with_a_logger_may_log_in_and_count(queue, fetch):
+    def handler(_, task):
+        mailer = fetch()
+        task.once(mailer.send)
+        task.once(Mailer.send, mailer)
+        task.once(lambda orders: orders.mailer.send(), Plain(log=LOG, mailer=mailer))
+        task.sleep(0)
+
+    before = len(fetch().sent)
+    assert (run_to_end(queue, app_of(request=handler)).state, len(fetch().sent)) == ("done", before + 3)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_11_37_a_logger_does_not_hide_what_a_method_changes(queue, is_async):
+    def handler(_, task):
+        mailer = Mailer()
+        task.once(mailer.send)
+        task.sleep(0)
+
+    async def async_handler(_, task):
+        mailer = Mailer()
+        await task.once(mailer.send)
+        await task.sleep(0)
+
+    task = run_to_end(queue, app_of(request=async_handler if is_async else handler))
+    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
+
+
+def test_11_37_a_given_dict_is_restored_although_an_object_with_a_logger_holds_it_too(queue):
+    def handler(_, task):
+        order = {"cents": 100}
+        task.once(lambda pricing, _: pricing.order.update(cents=90), Plain(log=LOG, order=order), order)
+        task.sleep(0)
+        return order
+
+    assert run_to_end(queue, app_of(request=handler)).result == {"cents": 90}
 
 
 @pytest.mark.parametrize(("is_same_client", "needs_attention"), [(True, False), (False, True)])
