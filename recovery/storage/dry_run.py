@@ -6,25 +6,31 @@ A write really runs, so that it returns or raises what it would in a worker, and
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, ClassVar, Final, NoReturn, TypeAlias, TypeVar, cast
+from weakref import WeakSet
 
 import sqlalchemy as sa
 
 from recovery.errors import NotFound, WrongState
 from recovery.model.exchange import Exchanged
 from recovery.model.messages import Ack, Claim, Delivery
+from recovery.storage.callers.write_patterns import CHANGES_ROWS
 
 R = TypeVar("R")
 _Work: TypeAlias = Callable[[sa.Connection], R]
-JOINS: Final = "writes to the queue in a transaction of its own"
+COMMITS: Final = "writes to the queue and then commits changes of its own"
 CLAIMS: Final = "claims a task or a reply"
 USES_SERVICE: Final = "writes to the queue through a service"
 REPEATS: Final = "keeps writing to the queue"
 WRITES_MAX: Final = 1_000
 """How many writes other than sends are withheld. A loop that writes until nothing is left would never end."""
+INHERITED_VARIABLE: Final = "_RECOVERY_DRY_RUN"
+"""Passes the dry run on to the processes that the code starts."""
+_writing_transactions: Final[WeakSet[sa.RootTransaction]] = WeakSet()
 
 
 class CannotWithhold(BaseException):
@@ -44,9 +50,10 @@ class DryRun:
     active: ClassVar[DryRun | None] = None
     """It holds for the whole process, because hooks and plain threads have no context."""
 
-    def __init__(self, on_stop: Callable[[str], object] = lambda _: None) -> None:
-        self._on_stop = on_stop
+    def __init__(self, stop_replay: Callable[[str], object] | None = None) -> None:
+        self._stop_replay = stop_replay
         self._write_count = 0
+        self._has_joined_write = False
         self.new_task_ids: set[str] = set()
         """The tasks that the withheld writes would have added."""
         self.stop_reason: str | None = None
@@ -54,15 +61,12 @@ class DryRun:
         self.may_have_missed_write = False
         """Whether the code has looked into the queue after a withheld write, and so may have been misled."""
 
-    @contextmanager
-    def activated(self) -> Iterator[None]:
-        """Withhold all writes inside a `with` block."""
-        outer = DryRun.active
-        DryRun.active = self
-        try:
-            yield
-        finally:
-            DryRun.active = outer
+    def withhold_commit(self, connection: sa.Connection) -> None:
+        """Stop a commit of the application's changes after a withheld write, because they may note it as done."""
+        is_replay = self._stop_replay is not None  # Each start of an application repeats its schedules and limits.
+        if self.new_task_ids or self._has_joined_write or (is_replay and self._write_count):
+            connection.invalidate()  # Not even a `finally` block may commit these rows.
+            self.stop(COMMITS)
 
     def withhold(self, write: Callable[[_Work[R]], R], work: _Work[R]) -> R:
         """Run a function through `write`, which has a transaction of its own, and roll that back."""
@@ -74,17 +78,22 @@ class DryRun:
         return cast("R", self._acknowledged(result))
 
     def withhold_joined(self, write: Callable[[_Work[R]], R], work: _Work[R], connection: sa.Connection) -> R:
-        """Run a function through `write`, which joins the caller's transaction. Stop if it would change anything."""
-        result = self._undone(write, work)
-        if not all(map(_has_no_effect, _items_of(result))):
-            connection.invalidate()  # Not even a `finally` block may commit the caller's rows without this write.
-            self.stop(JOINS)
-        return result
+        """Like `withhold`, but `write` joins the caller's transaction, and rolls back to a savepoint."""
+        transaction = connection.get_transaction()
+        has_own_changes = transaction in _writing_transactions
+        count_before = self._write_count
+        try:
+            return self.withhold(write, work)
+        finally:
+            self._has_joined_write |= self._write_count > count_before
+            if transaction is not None and not has_own_changes:
+                _writing_transactions.discard(transaction)
 
     def stop(self, reason: str) -> NoReturn:
         """Stop the code that is writing."""
         self.stop_reason = self.stop_reason or reason
-        self._on_stop(reason)
+        if self._stop_replay is not None:
+            self._stop_replay(reason)
         raise CannotWithhold(f"recovery doctor has stopped this code, because it {reason}.")
 
     def notice_read(self) -> None:
@@ -126,6 +135,45 @@ class DryRun:
         return replace(item, duplicate=True)
 
 
+def activate(dry_run: DryRun | None) -> None:
+    """Withhold all writes from now on, or none."""
+    DryRun.active = dry_run
+    for name, listener in (("after_cursor_execute", _notice_statement), ("commit", _before_commit)):
+        is_listening = sa.event.contains(sa.Engine, name, listener)
+        if dry_run is not None and not is_listening:
+            sa.event.listen(sa.Engine, name, listener)
+        elif dry_run is None and is_listening:
+            sa.event.remove(sa.Engine, name, listener)
+
+
+@contextmanager
+def activated(dry_run: DryRun | None) -> Iterator[None]:
+    """Withhold all writes inside a `with` block, or none."""
+    outer = DryRun.active
+    activate(dry_run)
+    try:
+        yield
+    finally:
+        activate(outer)
+
+
+def withhold_until_exit() -> None:
+    """Withhold all further writes of this process, also in its exit handlers, and of the processes that it starts."""
+    os.environ[INHERITED_VARIABLE] = "1"
+    activate(DryRun())
+
+
+def _notice_statement(connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:
+    has_rows = cursor.rowcount != 0 or cursor.description is not None  # With RETURNING, SQLite counts them later.
+    if has_rows and CHANGES_ROWS.match(statement) and (transaction := connection.get_transaction()) is not None:
+        _writing_transactions.add(transaction)
+
+
+def _before_commit(connection: sa.Connection) -> None:
+    if DryRun.active is not None and connection.get_transaction() in _writing_transactions:
+        DryRun.active.withhold_commit(connection)
+
+
 def _items_of(result: object) -> list[Any]:
     return list(result) if isinstance(result, list | tuple) else [result]
 
@@ -136,3 +184,7 @@ def _has_no_effect(item: object) -> bool:
 
 def _is_claimed(item: object) -> bool:
     return isinstance(item, Claim | Delivery) or (isinstance(item, Exchanged) and bool(item.claims))
+
+
+if INHERITED_VARIABLE in os.environ:
+    withhold_until_exit()

@@ -163,7 +163,18 @@ def note_and_write(queue, engine):
 @pytest.mark.parametrize("name", ["send", "send_all", "emit", "cancel", "retry", "pause"])
 def test_11_27_no_transaction_commits_without_its_write(predict, note_and_write, name):
     prediction = predict(between_steps(lambda: note_and_write(WRITES[name])))
-    assert (prediction.outcome, "transaction of its own" in prediction.reason) == ("cannot tell", True)
+    assert (prediction.outcome, "commits changes of its own" in prediction.reason) == ("cannot tell", True)
+
+
+@pytest.mark.parametrize("name", ["send", "send_all", "emit", "cancel"])
+def test_11_27_a_transaction_without_other_changes_does_not_stop_doctor(queue, engine, predict, name):
+    def write():
+        with Session(engine) as session, session.begin():
+            WRITES[name](queue.on(session))
+
+    app = app_of(request=between_steps(write))
+    app.on_start(write)
+    assert predict(app).outcome == "goes on"
 
 
 def test_11_27_a_duplicate_in_the_handlers_transaction_does_not_stop_doctor(queue, engine, predict):
@@ -179,6 +190,41 @@ def test_11_27_no_transaction_of_a_hook_commits_without_its_message(predict, not
     app = app_of(request=original)
     getattr(app, hook)(lambda: note_and_write(WRITES["send"]))
     assert predict(app).outcome == outcome
+
+
+@pytest.mark.usefixtures("note_and_write")
+@pytest.mark.parametrize("name", ["send", "emit", "cancel"])
+@pytest.mark.parametrize(
+    ("statement", "outcome"),
+    [
+        ("INSERT INTO notes VALUES ('mailed')", "cannot tell"),
+        ("INSERT INTO notes VALUES ('mailed') RETURNING line", "cannot tell"),
+        ("UPDATE notes SET line = 'mailed'", "goes on"),
+        ("SELECT * FROM notes", "goes on"),
+    ],
+)
+def test_11_27_no_commit_notes_a_withheld_write_as_done(queue, engine, predict, name, statement, outcome):
+    def write_and_note():
+        WRITES[name](queue)
+        with Session(engine) as session, session.begin():
+            session.execute(sa.text(statement)).close()
+
+    assert predict(between_steps(write_and_note)).outcome == outcome
+
+
+@pytest.mark.usefixtures("note_and_write")
+def test_11_27_code_may_commit_after_a_duplicate_or_a_hooks_schedule(queue, engine):
+    def write_and_note(write):
+        write(queue)
+        with engine.begin() as connection:
+            connection.execute(sa.text("INSERT INTO notes VALUES ('seen')"))
+
+    def send_again(queue):
+        queue.send("mail", {}, message_id="pending", key="ann")
+
+    app = app_of(request=between_steps(lambda: write_and_note(send_again)))
+    app.on_start(lambda: write_and_note(WRITES["schedule"]))
+    assert [prediction.outcome for prediction in rehearse(queue, app, ["request"])] == ["goes on"]
 
 
 def test_11_27_doctor_hands_out_no_task(queue, predict):
@@ -223,3 +269,36 @@ def test_11_27_doctor_mentions_a_new_send_and_withholds_until_its_process_ends(c
         assert (ran.code, queue.count_tasks(queue="mail")) == (0, 1)
     assert "'order' that would send a new message before a stored step: 1." in " ".join(ran.err.split())
     assert "Traceback" not in ran.err
+
+
+WRITES_AT_IMPORT = """
+import subprocess, sys, recovery
+
+recovery.migrate()
+app = recovery.App(principal="firm")
+
+@app.task
+def mail(): ...
+
+app.get_queue().add_schedule("daily", mail.message(), every=60, replace=True)
+mail.send()
+send = "import recovery; recovery.Queue.open(principal='firm').send('mail', {})"
+subprocess.run([sys.executable, "-c", send], check=True)
+"""
+
+
+@pytest.mark.slow
+def test_11_27_doctor_withholds_the_writes_of_an_import_and_of_its_processes(command):
+    (command.folder / "firm.py").write_text(WRITES_AT_IMPORT)
+    ran = command.end(command.start("doctor", "--app", "firm:app"))
+    with Queue.open(command.url) as queue:
+        assert (ran.code, queue.count_tasks(), queue.schedules()) == (0, 0, []), ran.err
+
+
+@pytest.mark.slow
+def test_11_27_doctor_says_why_it_has_stopped_an_import(command):
+    (command.folder / "firm.py").write_text("import recovery\nrecovery.Queue.open().claim('me', queues=['mail'])")
+    with Queue.open(command.url, principal="firm") as queue:
+        queue.send("mail", {})
+    ran = command.end(command.start("doctor", "--app", "firm:app"))
+    assert (ran.code, "claims a task" in " ".join(ran.err.split()), "Traceback" in ran.err) == (2, True, False)

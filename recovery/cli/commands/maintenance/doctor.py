@@ -22,7 +22,7 @@ from recovery.model.suggestions import suggested
 from recovery.operations.doctor import Finding, count_needing_other_keys
 from recovery.queue import database_runtime
 from recovery.short_ids import short_id
-from recovery.storage.dry_run import DryRun
+from recovery.storage.dry_run import withhold_until_exit
 from recovery.storage.moves import marks
 
 NEW_SENDS: Final = (
@@ -111,8 +111,8 @@ def _rehearsal_findings(
     partly_checked = 0
     new_sends: Counter[str] = Counter()
     with redirect_stdout(sys.stderr), ProgressBar() as bar:
+        withhold_until_exit()  # The code's threads and exit handlers may outlive the replay.
         code = load_app(app) if app else handlers.load(str(handler))
-        DryRun.active = DryRun()  # For good, because the code's threads and exit handlers may outlive the replay.
         for prediction in rehearse(queue, code, queues):
             task = prediction.task
             verdict = {FAILS: " would fail", CANNOT_TELL: ": cannot tell"}.get(prediction.outcome, " would differ")
