@@ -80,6 +80,8 @@ def _is_within_a_second(sent: Any, arrived: Any) -> bool:
     if isinstance(sent, time):
         sent = datetime.combine(date(2000, 1, 1), sent)
         arrived = datetime.combine(date(2000, 1, 1), arrived)
-    if isinstance(sent, datetime) and (sent.utcoffset() is None) != (arrived.utcoffset() is None):
+    if isinstance(sent, datetime) and sent.utcoffset() is None:  # A serializer may name its zone, as with "Z".
+        arrived = arrived.replace(tzinfo=None)
+    elif isinstance(sent, datetime) and arrived.utcoffset() is None:
         return False
     return bool(abs(sent - arrived) < _SECOND)
