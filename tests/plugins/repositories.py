@@ -158,7 +158,7 @@ def through_repositories(request, monkeypatch):
     monkeypatch.setattr(Database, "close", close_with_detour)
     for owner, kinds in REPOSITORIES.items():
         for kind in kinds:
-            for name in vars(getattr(recovery, kind)):
+            for name in dir(getattr(recovery, kind)):
                 if not name.startswith("_"):
                     monkeypatch.setattr(owner, name, detoured(getattr(owner, name), kind, detours))
     yield

@@ -65,7 +65,7 @@ def through_repositories(queue, engine):
             return getattr(kind(connection, queue.settings), name)(*arguments, **options)
 
     for kind in (InboxRepository, TaskRepository, OutboxRepository):
-        for name in vars(kind):
+        for name in dir(kind):
             if not name.startswith("_"):
                 setattr(queue, name, partial(call, kind, name))
 
