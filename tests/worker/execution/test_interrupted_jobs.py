@@ -15,7 +15,8 @@ from recovery.model.running import running
 from recovery.worker import EmbeddedWorker, Worker
 from tests.plugins.commands import wait_for
 
-TIMEOUT_SECONDS = 10
+TIMEOUT_SECONDS = 5
+"""Shorter than the lease, so that a task keeps its claim when it times out."""
 
 
 @pytest.fixture
@@ -78,88 +79,157 @@ def stops_after(event):
     return stops()
 
 
+@pytest.fixture
+def time_out_in_wait(time_out):
+    """Lets the running task time out once its handler is blocked in a job's `result()`."""
+
+    def advance():
+        wait_for(lambda: running.get().attempt.interrupts._waiting_count)
+        time_out()
+
+    return advance
+
+
 @pytest.mark.parametrize("has_context", [False, True])
 def test_4_13_each_job_and_the_handler_get_their_own_interruption(run, task, pool, time_out, has_context):
-    answers = []
+    has_stopped, answers = threading.Event(), []
 
     @task
     def work():
-        has_timed_out = threading.Event()
-        job = partial(stops_after, has_timed_out)
+        job = partial(stops_after, has_stopped)
         jobs = [pool.submit(copy_context().run, job) if has_context else pool.submit(job) for _ in range(3)]
         time_out()
-        has_timed_out.set()
-        answers.extend(job.result() for job in jobs)
         answers.append(stops())
+        has_stopped.set()
+        answers.extend(job.result() for job in jobs)
 
     assert run(work).state == "failed"
     assert answers == [True] * 4
 
 
-@pytest.mark.parametrize(("job", "state"), [(stops, "failed"), (int, "done")])
-def test_4_13_a_late_result_counts_only_if_no_job_was_stopped(run, task, pool, time_out, job, state):
-    @task
-    def work():
-        time_out()
-        wait([pool.submit(job)])
+@pytest.mark.parametrize("waits_for_stopped_job", [True, False])
+def test_4_13_a_handler_that_waits_for_a_result_stops_with_any_of_its_jobs(
+    run, task, pool, time_out_in_wait, waits_for_stopped_job
+):
+    """Its `finally` is then a cleanup, and so are the jobs that it submits."""
+    events = []
 
-    assert run(work).state == state
-
-
-@pytest.mark.parametrize("is_stopped_in_job", [False, True])
-def test_4_13_a_cleanup_after_the_interruption_runs_to_its_end(run, task, pool, time_out, is_stopped_in_job):
-    answers = []
+    def upload():
+        time_out_in_wait()
+        raise_if_interrupted()
 
     def clean_up():
-        answers.append(stops())
-        answers.append(pool.submit(stops).result())
+        events.append(stops())
+        events.append(pool.submit(stops).result())
 
     @task
     def work():
-        time_out()
         try:
-            pool.submit(raise_if_interrupted).result() if is_stopped_in_job else raise_if_interrupted()
+            uploading = pool.submit(upload)
+            (uploading if waits_for_stopped_job else pool.submit(wait, [uploading])).result()
+            events.append("marked as uploaded")
         finally:
             pool.submit(clean_up).result()
-            answers.append(stops())
+            events.append(stops())
 
-    assert run(work).state == "failed"
-    assert answers == [False] * 3
+    assert (run(work).state, events) == ("failed", [False] * 3)
 
 
-def test_4_13_a_cleanup_runs_to_its_end_if_the_handler_has_not_read_its_stopped_job(run, task, pool, time_out):
-    """Leaving `with pool:` waits for the jobs too, without raising their exceptions."""
+def test_4_13_a_late_result_counts_if_no_job_was_stopped(run, task, pool, time_out_in_wait):
+    @task
+    def work():
+        pool.submit(time_out_in_wait).result()
+
+    assert run(work).state == "done"
+
+
+def in_a_with_block(job, pool):
+    with ThreadPoolExecutor(1) as own_pool:
+        own_pool.submit(job)
+
+
+@pytest.mark.parametrize(
+    "wait_for_job",
+    [in_a_with_block, lambda job, pool: wait([pool.submit(job)]), lambda job, pool: pool.submit(job).exception()],
+    ids=["with", "wait", "exception"],
+)
+def test_4_13_a_job_goes_on_if_its_handler_would_take_its_work_for_done(shop, run, app, pool, time_out, wait_for_job):
+    uploads = []
+
+    def upload():
+        time_out()
+        raise_if_interrupted()
+        uploads.append("report")
+
+    def upload_all():
+        wait_for_job(upload, pool)
+
+    @app.task(steps=True, timeout_seconds=TIMEOUT_SECONDS, backoff=0)
+    def work(task):
+        task.once(upload_all)
+
+    task_id = run(work).task_id
+    Worker(shop, app).step()
+    assert (shop.task(task_id).state, uploads) == ("done", ["report"])
+
+
+def test_4_13_a_cleanup_runs_to_its_end_although_nothing_has_noticed_the_interruption(run, task, pool, time_out):
     answers = []
 
     @task
     def work():
-        time_out()
         try:
-            wait([pool.submit(raise_if_interrupted)])
+            time_out()
         finally:
             answers.append(pool.submit(stops).result())
 
-    assert run(work).state == "failed"
+    run(work)
     assert answers == [False]
 
 
-def test_4_13_a_stopped_job_does_not_end_the_loop_in_which_a_plain_function_awaits_it(run, task, pool, time_out):
-    outcomes = []
+def test_4_13_a_stopped_job_does_not_end_the_loop_in_which_it_is_awaited(run, task, pool, time_out):
+    has_stopped, outcomes = threading.Event(), []
+
+    def job():
+        assert has_stopped.wait(30)
+        raise_if_interrupted()
 
     async def render():
-        await asyncio.get_running_loop().run_in_executor(pool, raise_if_interrupted)
+        await asyncio.get_running_loop().run_in_executor(pool, job)
+
+    async def interrupt():
+        time_out()
+        outcomes.append(stops())
+        has_stopped.set()
 
     async def service():
-        outcomes.extend(await asyncio.gather(render(), asyncio.sleep(0, "served"), return_exceptions=True))
+        rendering, _ = await asyncio.gather(render(), interrupt(), return_exceptions=True)
+        outcomes.append(isinstance(rendering, asyncio.CancelledError))
 
     @task
     def work():
-        time_out()
         asyncio.run(service())
 
     assert run(work).state == "failed"
-    assert isinstance(outcomes[0], asyncio.CancelledError)
-    assert outcomes[1] == "served"
+    assert outcomes == [True, True]
+
+
+def test_4_13_gather_does_not_swallow_the_interruption_of_a_plain_function(run, task, time_out):
+    events = []
+
+    def upload():
+        time_out()
+        raise_if_interrupted()
+
+    async def upload_all():
+        await asyncio.gather(asyncio.to_thread(upload), return_exceptions=True)
+
+    @task
+    def work():
+        asyncio.run(upload_all())
+        events.append("marked as uploaded")
+
+    assert (run(work).state, events) == ("failed", [])
 
 
 @pytest.mark.parametrize("has_context", [False, True])
@@ -180,86 +250,6 @@ def test_4_13_a_job_that_outlives_its_attempt_goes_on(run, task, pool, time_out,
     assert "Warning" not in caplog.text
 
 
-def in_a_with_block(job, pool):
-    with ThreadPoolExecutor(1) as own_pool:
-        own_pool.submit(job)
-
-
-def until_it_has_ended(job, pool):
-    wait([pool.submit(job)])
-
-
-@pytest.fixture
-def upload(time_out):
-    """A job that is stopped before it has done its work."""
-
-    def job():
-        time_out()
-        raise_if_interrupted()
-
-    return job
-
-
-def test_4_13_leaving_the_pool_of_a_stopped_job_stops_the_handler(run, task, upload, pool):
-    """So it cannot record anywhere that the work is done, and its `finally` is a cleanup."""
-    events = []
-
-    @task
-    def work():
-        try:
-            in_a_with_block(upload, pool)
-            events.append("marked as uploaded")
-        finally:
-            events.append(stops())
-
-    assert (run(work).state, events) == ("failed", [False])
-
-
-@pytest.mark.parametrize("is_stopped", [True, False])
-@pytest.mark.parametrize("record", ["checkpoint", "send", "send_all", "emit", "finish"])
-def test_4_13_a_handler_records_nothing_after_its_job_was_stopped(shop, run, app, time_out, pool, record, is_stopped):
-    """A handler that is only late, and whose jobs have done their work, still may."""
-    recorded = []
-
-    @app.task(timeout_seconds=TIMEOUT_SECONDS, max_attempts=1, claim=True)
-    def work(claim):
-        time_out()
-        until_it_has_ended(raise_if_interrupted if is_stopped else int, pool)
-        calls = {
-            "checkpoint": lambda: shop.checkpoint(claim, "uploaded"),
-            "send": lambda: shop.send("mail", {}),
-            "send_all": lambda: shop.send_all([recovery.Message("mail", {})]),
-            "emit": lambda: shop.emit("uploaded", to="default"),
-            "finish": lambda: shop.finish(claim, "uploaded"),
-        }
-        calls[record]()
-        recorded.append(record)
-
-    run(work)
-    assert recorded == ([] if is_stopped else [record])
-
-
-@pytest.mark.parametrize("wait_for_job", [in_a_with_block, until_it_has_ended])
-@pytest.mark.parametrize("is_async", [False, True])
-def test_4_13_a_step_whose_job_was_stopped_runs_again(shop, run, app, clock, upload, pool, wait_for_job, is_async):
-    runs = []
-
-    def upload_all():
-        runs.append("began")
-        wait_for_job(upload if len(runs) == 1 else lambda: runs.append("uploaded"), pool)
-
-    def plain(task):
-        task.once(upload_all)
-
-    async def coroutine(task):
-        await task.once(upload_all)
-
-    register = app.task(name="work", steps=True, timeout_seconds=TIMEOUT_SECONDS, backoff=0)
-    task_id = run(register(coroutine if is_async else plain)).task_id
-    assert Worker(shop, app).step()
-    assert (shop.task(task_id).state, runs) == ("done", ["began", "began", "uploaded"])
-
-
 @pytest.mark.parametrize("style", ["run_in_executor", "pool in to_thread", "not awaited"])
 def test_4_13_a_job_that_was_cancelled_is_stopped_after_its_attempt(shop, app, task, pool, clock, style):
     """Otherwise it would overlap the next attempt. One that nobody has awaited may be serving other tasks."""
@@ -273,7 +263,7 @@ def test_4_13_a_job_that_was_cancelled_is_stopped_after_its_attempt(shop, app, t
     @task
     async def work():
         if style == "pool in to_thread":
-            await asyncio.to_thread(until_it_has_ended, job, pool)
+            await asyncio.to_thread(lambda: wait([pool.submit(job)]))
         future = asyncio.get_running_loop().run_in_executor(pool, job)
         await (future if style == "run_in_executor" else asyncio.Event().wait())
 
@@ -284,7 +274,7 @@ def test_4_13_a_job_that_was_cancelled_is_stopped_after_its_attempt(shop, app, t
 
     shop.send(work.message())
     asyncio.run(main())
-    assert answers == [style != "not awaited"]
+    assert answers == [style == "run_in_executor"]
 
 
 def test_4_39_progress_spares_a_cleanup_in_to_thread(database_url):
@@ -399,14 +389,14 @@ def test_4_39_progress_stops_the_job_of_a_cancelled_task(database_url, pool):
     app, jobs = App(url=database_url, principal="shop"), []
 
     def job():
-        wait_for(lambda: running.get().attempt.interruption)
+        wait_for(lambda: running.get().attempt.interruption and running.get().attempt.interrupts._waiting_count)
         handlers.progress("busy")
 
     @app.task(claim=True)
     def export(claim):
         jobs.append(pool.submit(job))
         app.get_queue().cancel(claim.task_id)
-        wait(jobs)
+        jobs[0].result()
 
     export.send()
     with EmbeddedWorker(app):
