@@ -25,6 +25,15 @@ def test_8_3_an_ended_task_has_no_pause_or_outdated_error_as_its_last(queue, ear
     assert (queue.explain(task_id).work.partition("; last error: ")[2] or None) == error
 
 
+def test_8_3_an_expired_task_still_says_why_it_had_to_wait(queue, clock):
+    task_id = queue.send("default", {}, expires_in=60).task_id
+    queue.release(queue.claim("w"))
+    clock.advance(61)
+    queue.reconcile()
+    assert queue.task(task_id).state == "expired"
+    assert queue.explain(task_id).work.endswith(f"; last error: {queue.task(task_id).last_error}")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "text"),
