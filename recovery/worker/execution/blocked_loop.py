@@ -24,7 +24,7 @@ from recovery.worker.loop import logger
 
 BLOCKED_SECONDS: Final = 5.0
 SAME_LINE_SECONDS: Final = 1.0
-"""The least time between the two samples that show one line. A quicker call has not made the loop stand still."""
+"""The least time between the two samples that show one line. A line that is seen for less time is not the cause."""
 BLOCKED: Final = (
     "%s blocks the event loop at %s, which holds up the async functions of all queues in this process. Move the "
     "call into asyncio.to_thread, make it a plain function, or give it its own worker."
@@ -33,9 +33,10 @@ BLOCKED: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    """A line at which an attempt was found to run in the event loop."""
+    """A line at which a function was found to run in the event loop, for whichever of its tasks."""
 
-    attempt: Attempt
+    callee: Callee
+    culprit: str
     file_name: str
     line_number: int
 
@@ -82,15 +83,15 @@ class BlockedLoopWatch:
         attempt = next((each for each in attempts if each is starter or self._threads.task_of(each) is task), None)
         if attempt is None:
             return None
-        frame = _frame_to_name(attempt.callee, _frames_of(task, frames))
-        return None if frame is None else _Sample(attempt, frame.f_code.co_filename, frame.f_lineno)
+        callee = attempt.callee
+        culprit = f"The function {callee.name}" if callee.name else f"The handler of {attempt.claim.queue!r}"
+        frame = _frame_to_name(callee, _frames_of(task, frames))
+        return None if frame is None else _Sample(callee, culprit, frame.f_code.co_filename, frame.f_lineno)
 
     def _report(self, sample: _Sample) -> None:
-        callee = sample.attempt.callee
-        if callee not in self._reported:
-            self._reported.add(callee)
-            culprit = f"The function {callee.name}" if callee.name else f"The handler of {sample.attempt.claim.queue!r}"
-            logger.warning(BLOCKED, culprit, f"{Path(sample.file_name).name}:{sample.line_number}")
+        if sample.callee not in self._reported:
+            self._reported.add(sample.callee)
+            logger.warning(BLOCKED, sample.culprit, f"{Path(sample.file_name).name}:{sample.line_number}")
 
 
 def _attempt_in_context(task: Any, frames: Sequence[FrameType]) -> object:

@@ -119,6 +119,20 @@ def test_4_13_a_helper_that_blocks_outside_the_functions_stack_is_named(queue, b
     ]
 
 
+def test_4_13_many_short_blocks_of_one_function_add_up_while_the_loop_stands_still(queue, block, warnings):
+    app = App()
+    app.queue("default", slots=10)
+    all_have_begun = asyncio.Barrier(10)
+
+    @app.task(name="mail")
+    async def mail():
+        await all_have_begun.wait()
+        block(1)
+
+    run(queue, app, *[mail.message() for _ in range(10)])
+    assert warnings() == [f"The function mail blocks the event loop at {place_of(mail)}"]
+
+
 def test_4_13_the_remedies_and_shorter_blocks_get_no_warning(queue, block, warnings):
     app = App()
 
