@@ -72,15 +72,20 @@ async def place_order(purchase: Purchase) -> dict[str, str]:
     return {"task": ack.task_id}
 
 
+async def find_task(task_id: str) -> recovery.Task:
+    task = await app.get_async_queue().task(task_id, follow=True)
+    if task is None:  # Also check that the task belongs to the user.
+        raise HTTPException(404)
+    return task
+
+
 @api.get("/tasks/{task_id}")
 async def show_status(task_id: str) -> dict[str, str]:
-    # Here and below, check that the task belongs to the user.
-    task = await app.get_async_queue().task(task_id, follow=True)
-    if task is None:
-        raise HTTPException(404)
+    task = await find_task(task_id)
     return {"state": task.state}
 
 
 @api.delete("/tasks/{task_id}")
 async def cancel_task(task_id: str) -> dict[str, bool]:
-    return {"cancelled": await app.get_async_queue().cancel(task_id)}
+    task = await find_task(task_id)
+    return {"cancelled": await app.get_async_queue().cancel(task.task_id)}

@@ -1,18 +1,23 @@
 """The programs in examples/ run on both databases, and the guides show exactly these programs."""
 
+import asyncio
 import contextlib
 import os
 import re
+import runpy
 import shlex
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 import yaml
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from recovery import Queue
+from recovery.testing import redirect_async
 from tests.package.environments import run
 from tests.plugins.commands import ROOT, wait_for
 from tests.plugins.databases import only_postgresql
@@ -81,3 +86,22 @@ def test_the_commands_of_the_compose_file(backend, empty_url):
         queue.emit("paid:7", {"cents": 500}, to="orders")
         assert queue.wait(queue.send("orders", {"order": 7}).task_id, 60).result == "shipped for 500 cents"
         run("curl", "-sf", "--retry", 9, "--retry-connrefused", f"http://127.0.0.1:{port}/openapi.json", cwd=ROOT)
+
+
+def test_the_fastapi_shop_cancels_the_task_that_its_status_shows(tmp_path):
+    shop = runpy.run_path(str(EXAMPLES / "fastapi/shop.py"))
+    export = shop["app"].task(lambda: None, name="export", key="export", if_open="unique")
+
+    async def click_twice_and_cancel():
+        engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
+        client = httpx.AsyncClient(transport=httpx.ASGITransport(shop["api"]), base_url="http://shop")
+        async with redirect_async(shop["app"], engine) as queue, client:
+            first, second = await export.send_async(), await export.send_async()
+            await asyncio.to_thread(queue.claim, "test")
+            await client.delete(f"/tasks/{second.task_id}")
+            task = await asyncio.to_thread(queue.task, first.task_id)
+            unknown = await client.delete("/tasks/unknown")
+        await engine.dispose()
+        return task.state, unknown.status_code
+
+    assert asyncio.run(click_twice_and_cancel()) == ("cancelled", 404)
