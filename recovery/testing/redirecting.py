@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sqlite3
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -154,6 +155,7 @@ class _SharedConnection:
         self.engine = connection.engine
         self.settings = settings.for_backend(self._backend)
         self._lock = threading.RLock()
+        self._thread_id = threading.get_ident()
         self._own_transaction: sa.RootTransaction | None = None
 
     @contextmanager
@@ -182,9 +184,23 @@ class _SharedConnection:
 
     def run(self, work: Work[R], is_write: bool) -> R:
         """Run one of the queue's read or write operations on the test's connection, and return its result."""
+        if threading.get_ident() != self._thread_id:
+            self._check_other_thread()
         with self._lock, self._transaction():
             runner = Savepoints(self._connection, self.settings)
             return runner.write(work) if is_write else runner.read(work)
+
+    def _check_other_thread(self) -> None:
+        driver: object = self._connection.connection.dbapi_connection
+        try:
+            if isinstance(driver, sqlite3.Connection):
+                driver.cursor().close()
+        except sqlite3.ProgrammingError:
+            raise Misconfigured(
+                "The test's SQLite connection works only in the thread that has opened it, and this call needs another "
+                "one. Use a database file, or: create_engine('sqlite://', poolclass=sqlalchemy.StaticPool, "
+                "connect_args={'check_same_thread': False})"
+            ) from None
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:

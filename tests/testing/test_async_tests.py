@@ -146,3 +146,26 @@ def test_4_31_the_apps_async_queue_leaves_the_loop_free_and_stays_open(database_
         assert result == "r-7"
 
     asyncio.run(test())
+
+
+@pytest.mark.parametrize("helper", ["run_claimable_async", "run_request_async"])
+def test_a_connection_that_is_bound_to_its_thread_gets_an_error_whose_remedy_works(helper):
+    app = App(principal="shop")
+    total = app.task(lambda: 3, name="total")
+
+    async def run(**options):
+        engine = sa.create_engine("sqlite://", **options)
+        try:
+            with redirect(app, engine) as queue:
+                task_id = total.send().task_id
+                if helper == "run_request_async":
+                    await run_request_async(queue, app, task_id)
+                else:
+                    await run_claimable_async(queue, app)
+                return queue.task(task_id).result
+        finally:
+            engine.dispose()
+
+    with pytest.raises(Misconfigured, match="works only in the thread that has opened it"):
+        asyncio.run(run())
+    assert asyncio.run(run(poolclass=sa.StaticPool, connect_args={"check_same_thread": False})) == 3
