@@ -19,6 +19,7 @@ from recovery.queue import Queue, database_runtime
 from recovery.repositories.sql.tasks.rerun_entries import RerunSql
 from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.short_ids import short_id
+from recovery.storage.callers import kept_rows
 from recovery.storage.log import warn_once
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.execution.handler_threads import HandlerThreads, until_ended
@@ -64,6 +65,7 @@ class SessionScope:
 
     async def __aexit__(self, *_: object) -> None:
         self._attempt.open_work.notice_end()
+        kept_rows.take_back_options(self._attempt)
         if self._attempt.open_work.binds:
             await self._roll_back_left_open()
 

@@ -7,7 +7,9 @@ from sqlalchemy.orm import (
     Mapped,
     joinedload,
     lazyload,
+    load_only,
     mapped_column,
+    raiseload,
     relationship,
     scoped_session,
     selectinload,
@@ -28,6 +30,7 @@ class Line(Base):
     __tablename__ = "lines"
     price: Mapped[int] = mapped_column(primary_key=True)
     order_id: Mapped[int] = mapped_column(sa.ForeignKey("orders.id"))
+    stock: Mapped[int] = mapped_column(default=0)
 
 
 class Order(Base):
@@ -88,8 +91,8 @@ def test_4_26_get_after_a_close_loads_eagerly_so_that_a_coroutine_needs_no_lazy_
 
 @plain
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.LegacyAPIWarning")
-@pytest.mark.parametrize("case", ["changed", "changed without autoflush", "read again", "locked", "legacy query"])
-def test_4_26_the_options_apply_whatever_has_happened_since_the_close(shop, case):
+@pytest.mark.parametrize("case", ["changed", "changed without autoflush", "locked", "legacy query"])
+def test_4_26_the_options_apply_to_a_changed_or_locked_row_and_in_a_legacy_query(shop, case):
     @shop.task()
     def refund(session, option):
         order = session.get(Order, 1)
@@ -97,8 +100,6 @@ def test_4_26_the_options_apply_whatever_has_happened_since_the_close(shop, case
         session.autoflush = case != "changed without autoflush"
         if case.startswith("changed"):
             order.state = option
-        if case == "read again":
-            session.get(Order, 1)
         if case == "legacy query":
             session.query(Order).options(CHEAP[option]).get(1)
         else:
@@ -155,3 +156,89 @@ def test_4_25_get_applies_its_options_to_a_row_that_a_helper_has_cached(shop):
     run_claimable(shop.queue, shop.app)
     db.remove()
     assert shop.queue.task(task_id).result == [10, 20]
+
+
+@plain
+@pytest.mark.parametrize("read", ["get", "lock", "query"])
+def test_4_26_the_filter_of_a_get_lasts_until_the_row_is_read_afresh_again(shop, read):
+    @shop.task()
+    def refund(session, option):
+        order = session.get(Order, 1)
+        session.close()
+        session.get(Order, 1, options=[CHEAP[option]])
+        session.close()
+        filtered = prices(order)
+        if read == "query":
+            session.scalars(sa.select(Order)).one()
+        else:
+            session.get(Order, 1, with_for_update=read == "lock" or None)
+        return [filtered, prices(order)]
+
+    for option in CHEAP:
+        assert shop.run(refund.message(option)).result == [[10, 20], [10, 20, 90]]
+
+
+@plain
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("read", ["get", "cache"])
+def test_4_25_the_filter_of_a_get_does_not_reach_the_next_task_through_a_cached_row(shop, read, commits):
+    db = scoped_session(sessionmaker(shop.engine), scopefunc=lambda: None)
+    cache = []
+    remember = shop.app.task(lambda: cache.append(db.get(Order, 1)), name="remember")
+    total = shop.app.task(lambda: prices(db.get(Order, 1) if read == "get" else cache[0]), name="total")
+
+    @shop.app.task
+    def refund(option):
+        cheap = prices(db.get(Order, 1, options=[CHEAP[option]]))
+        if commits:
+            db.commit()
+        return cheap
+
+    shop.queue.send(remember.message())
+    acks = [shop.queue.send(message) for option in CHEAP for message in (refund.message(option), total.message())]
+    run_claimable(shop.queue, shop.app)
+    db.remove()
+    assert [shop.queue.task(ack.task_id).result for ack in acks] == [[10, 20], [10, 20, 90]] * len(CHEAP)
+
+
+@plain
+def test_4_26_get_ignores_its_options_as_usual_once_the_row_has_been_loaded_again(shop):
+    @shop.task()
+    def total(session, option):
+        order = session.get(Order, 1)
+        session.close()
+        order = session.get(Order, 1)
+        session.get(Order, 1, options=[CHEAP[option]])
+        return prices(order)
+
+    for option in CHEAP:
+        assert shop.run(total.message(option)).result == [10, 20, 90]
+
+
+@plain
+def test_4_26_a_narrow_get_leaves_readable_what_the_row_had(shop):
+    @shop.task()
+    def total(session):
+        order = session.get(Order, 1, options=[selectinload(Order.lines)])
+        session.close()
+        with shop.engine.begin() as connection:
+            connection.execute(sa.update(Order).values(state="paid"))
+        session.get(Order, 1, options=[load_only(Order.id, raiseload=True), raiseload("*")])
+        return [vars(order)["state"], len(vars(order)["lines"])]  # A coroutine can read only what is loaded.
+
+    assert shop.run(total.message()).result == ["paid", 3]
+
+
+@plain
+def test_4_26_an_eager_get_reads_the_related_rows_afresh_too(shop):
+    @shop.task()
+    def refund(session):
+        order = session.get(Order, 1)
+        line = order.lines[0]
+        session.close()
+        with shop.engine.begin() as connection:
+            connection.execute(sa.update(Line).values(stock=5))
+        session.get(Order, 1, options=[selectinload(Order.lines)])
+        return line.stock
+
+    assert shop.run(refund.message()).result == 5
