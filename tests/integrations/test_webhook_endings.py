@@ -94,7 +94,14 @@ def test_14_25_a_worker_with_a_token_waits_after_a_503_too(queue, webhooks, requ
     assert (task.attempts, task.available_at - task.received_at) == (1, 3_600)
 
 
-@pytest.mark.parametrize("options", [{"max_attempts": 1}, {"expires_in": 3_000, "max_attempts": 2}])
+@pytest.mark.parametrize(("expires_in", "seconds"), [(3_000, 300), (3_600, 300), (7_200, 3_600)])
+def test_14_25_a_503_that_asks_to_wait_past_the_deadline_gets_the_backoff(queue, webhooks, expires_in, seconds):
+    webhooks.answer(503, headers={"Retry-After": "3600"})
+    task = run(queue, returns, expires_in=expires_in, max_attempts=5)
+    assert (task.state, task.available_at - task.received_at) == ("pending", seconds)
+
+
+@pytest.mark.parametrize("options", [{"max_attempts": 1}, {"expires_in": 200, "max_attempts": 2}])
 def test_14_25_a_503_fails_a_task_that_has_no_attempt_or_time_left(queue, webhooks, options):
     webhooks.answer(503, headers={"Retry-After": "3600"})
     app, finals = App(), []
