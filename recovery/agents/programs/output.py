@@ -12,6 +12,7 @@ from typing import Final
 from recovery import handlers
 from recovery.agents.reports import Event, _list, _object, _text, events, last_error
 from recovery.model.fields import shortened
+from recovery.model.secrets import masked_urls
 
 READ_BYTES_MAX: Final = 256 * 1024
 """The most output to read at once. If there is more new output than this, its beginning is skipped."""
@@ -101,4 +102,4 @@ def readable(event: Event) -> Iterator[str]:
 
 def _format_tool_call(tool: object, details: Event) -> str:
     subject = next(filter(None, (_text(details.get(name)) for name in SUBJECTS)), "")
-    return shortened(f"[{_text(tool)}] {subject}", ACTION_CHARACTERS) + "\n"
+    return shortened(masked_urls(f"[{_text(tool)}] {subject}"), ACTION_CHARACTERS) + "\n"
