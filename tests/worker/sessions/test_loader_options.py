@@ -9,11 +9,13 @@ from sqlalchemy.orm import (
     lazyload,
     load_only,
     mapped_column,
+    query_expression,
     raiseload,
     relationship,
     scoped_session,
     selectinload,
     sessionmaker,
+    with_expression,
     with_loader_criteria,
 )
 
@@ -37,6 +39,7 @@ class Order(Base):
     __tablename__ = "orders"
     id: Mapped[int] = mapped_column(primary_key=True)
     state: Mapped[str] = mapped_column(default="new")
+    rank: Mapped[int] = query_expression()
     lines: Mapped[list[Line]] = relationship(order_by=Line.price)
 
 
@@ -199,6 +202,35 @@ def test_4_25_the_filter_of_a_get_does_not_reach_the_next_task_through_a_cached_
     run_claimable(shop.queue, shop.app)
     db.remove()
     assert [shop.queue.task(ack.task_id).result for ack in acks] == [[10, 20], [10, 20, 90]] * len(CHEAP)
+
+
+@plain
+@pytest.mark.parametrize("option", [selectinload(Order.lines), raiseload("*")], ids=["eager", "raiseload"])
+@pytest.mark.parametrize("is_loaded", [True, False])
+def test_4_25_a_get_without_a_filter_leaves_a_cached_row_readable(shop, option, is_loaded):
+    """What was loaded stays so, because a coroutine cannot load it again."""
+    db = scoped_session(sessionmaker(shop.engine), scopefunc=lambda: None)
+    cache = []
+    eagerly = [selectinload(Order.lines)] if is_loaded else []
+    remember = shop.app.task(lambda: cache.append(db.get(Order, 1, options=eagerly)), name="remember")
+    look = shop.app.task(lambda: db.get(Order, 1, options=[option]).id, name="look")
+    total = shop.app.task(lambda: len(vars(cache[0])["lines"] if is_loaded else cache[0].lines), name="total")
+    acks = [shop.queue.send(function.message()) for function in (remember, look, total)]
+    run_claimable(shop.queue, shop.app)
+    db.remove()
+    assert shop.queue.task(acks[-1].task_id).result == 3
+
+
+@plain
+def test_4_26_get_with_options_reads_a_row_that_had_a_query_expression(shop):
+    @shop.task()
+    def total(session):
+        order = session.get(Order, 1, options=[with_expression(Order.rank, Order.id + 1)])
+        session.close()
+        assert session.get(Order, 1, options=[selectinload(Order.lines)]) is order
+        return prices(order)
+
+    assert shop.run(total.message()).result == [10, 20, 90]
 
 
 @plain
