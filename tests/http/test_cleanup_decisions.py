@@ -1,15 +1,18 @@
 """Only a decision lets a retry go on after a cleanup, in Python, the command, the API and the page (clause 11.8)."""
 
 import io
+import re
+from contextlib import suppress
 
 import pytest
 
-from recovery import WrongState
+from recovery import CallFailed, Message, WrongState
+from recovery.short_ids import short_id
 from recovery.testing import run_request, sent
 from tests.http.shop import Shop
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Visitor
-from tests.plugins.steps import app_of
+from tests.plugins.steps import app_of, started
 
 
 @pytest.fixture
@@ -127,3 +130,47 @@ def test_11_26_the_page_promises_only_a_request_that_continues(queue, api, is_ne
     assert ("Its request continues" in page.text) is continues
     page.post(path, do="resolve", result='"by hand"')
     assert (queue.task(task_id).retried_as is not None, "has not continued" not in page.text) == (continues, continues)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("case", "continues"), [("failed", True), ("nested", True), ("refunded", False), ("cancelled", False)]
+)
+def test_11_26_the_page_of_a_request_names_only_a_call_that_lets_it_go_on(queue, api, case, continues):
+    shop = Shop(queue, is_nested=case == "nested")
+    shop.broken = {"ship" if case == "refunded" else "charge"}
+    if case == "cancelled":
+        task_id = started(queue, shop.fulfil)
+        queue.cancel(task_id)
+    else:
+        task_id = shop.fail_once()
+    text = Visitor(api, "boss", operates=True).get(f"/tasks/{task_id}").text
+    assert "ends the whole request" in text
+    named = re.findall(r"resolve its call instead \(task (\w+)\)", text)
+    calls = [call for call in queue.tasks(queue="do") if short_id(call.task_id) in named]
+    assert len(named) == len(calls) == continues
+    assert all(queue.resolve(call.task_id, "by hand").request for call in calls)
+
+
+def falls_back(_, task):
+    with suppress(CallFailed):
+        task.call(Message("do", {"what": "ship"}, max_attempts=1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", ["caught", "from the start", "resolved by hand", "failed for its own call"])
+def test_11_26_the_page_offers_no_result_for_a_call_that_cannot_take_one(queue, api, case):
+    shop = Shop(queue, is_nested=case == "failed for its own call")
+    if case == "caught":
+        run_request(queue, app_of(default=falls_back, do=shop.do), queue.send("default", {}).task_id)
+    else:
+        shop.fail_once()
+    (call,) = queue.tasks(queue="order" if case == "failed for its own call" else "do", state="failed")
+    if case == "from the start":
+        shop.run(queue.retry(shop.task_id, from_start=True))
+    elif case == "resolved by hand":
+        queue.resolve(shop.task_id, "by hand")
+    page = Visitor(api, "boss", operates=True).get(f"/tasks/{call.task_id}")
+    assert (page.status, "Resolve with a result" in page.text) == (200, False)
+    with pytest.raises(WrongState, match="can be given a result only if"):
+        queue.resolve(call.task_id, "receipt 77")

@@ -13,10 +13,11 @@ from recovery.http.requests import number_of
 from recovery.http.service import actor, check_may_send
 from recovery.http.views.site import Site
 from recovery.model.messages import Access, Task
-from recovery.model.states import CANCELLED, TASK_BAD_ENDS
+from recovery.model.states import CANCELLED, DONE
 from recovery.queue import Queue, database_runtime
+from recovery.queue.resolve_warnings import request_of
 from recovery.repositories.sql.entries import RETRY, EntryKind
-from recovery.repositories.sql.retries.retry_plans import RetryPlanSql
+from recovery.repositories.sql.retries.retry_plans import RetryPlan, RetryPlanSql
 from recovery.repositories.sql.unit import Unit
 from recovery.storage.settings import Settings
 
@@ -99,13 +100,25 @@ def past_retry(connection: sa.Connection, settings: Settings, task_id: str) -> P
 
 def stopped_request(queue: Queue, call: Task) -> StoppedRequest | None:
     """Return the request of a call, if a result for that call does not let it continue."""
-    request: Task | None = call
-    while request is not None and request.caller is not None:
-        request = queue.task(request.caller)
-    if request is None or request is call or request.retried_as:
+    plan = _plan_of_request(queue, call)
+    if plan is None:
         return None
-    if request.state == CANCELLED:
-        return StoppedRequest(request.task_id, Hindrance.CANCELLED)
-    plans = database_runtime(queue).retry_plans([request.task_id] if request.state in TASK_BAD_ENDS else [])
-    has_cleanup = any(plan.passes_cleanup() for plan in plans.values())
-    return StoppedRequest(request.task_id, Hindrance.CLEANUP) if has_cleanup else None
+    if plan.task.state == CANCELLED:
+        return StoppedRequest(plan.task.task_id, Hindrance.CANCELLED)
+    return StoppedRequest(plan.task.task_id, Hindrance.CLEANUP) if plan.passes_cleanup() else None
+
+
+def takes_result(queue: Queue, task: Task) -> bool:
+    """Return whether an unsuccessful task can be given a result. Only some calls can (clause 11.26)."""
+    if task.caller is None:
+        return True
+    plan = _plan_of_request(queue, task)
+    return plan is not None and task.task_id in plan.resolvable_calls()
+
+
+def _plan_of_request(queue: Queue, call: Task) -> RetryPlan | None:
+    """Return the plan for retrying a call's request, or None if that is open or done, or has used the call's result."""
+    request = request_of(queue, call)
+    if request is None or (call.state == DONE and request.retried_as):
+        return None
+    return database_runtime(queue).retry_plans([request.task_id]).get(request.task_id)
