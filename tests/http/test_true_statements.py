@@ -1,5 +1,8 @@
 """What the page and the commands say about limits, errors and addresses is true (clauses 8.3, 8.17 and 17.13)."""
 
+import html
+import re
+
 import pytest
 
 from recovery import Queue
@@ -38,7 +41,7 @@ def test_8_3_an_expired_task_still_says_why_it_had_to_wait(queue, clock):
 @pytest.mark.parametrize(
     ("limits", "text"),
     [
-        ({}, "none"),
+        ({}, None),
         ({"running": 3, "backlog": 9}, "3 at a time, a backlog of 9"),
         ({"per_tenant": 10_000}, "10000 at a time for each tenant"),
     ],
@@ -46,7 +49,18 @@ def test_8_3_an_expired_task_still_says_why_it_had_to_wait(queue, clock):
 def test_17_12_the_page_shows_only_the_limits_that_somebody_has_set(queue, api, limits, text):
     queue.limit("mail", **limits)
     queue.pause("mail", tenant="acme")
-    assert f"Limits: {text}." in Visitor(api, "boss", operates=True).get("/").text
+    page = Visitor(api, "boss", operates=True).get("/")
+    assert re.findall(r"Limits: (.*?)\.", page.text) == ([text] if text else [])
+
+
+@pytest.mark.slow
+@on_sqlite
+@pytest.mark.parametrize("query", ["state=expired", "state=expired&amp;unsettled=1"])
+def test_8_17_a_bulk_action_leads_back_to_the_same_list(queue, api, query):
+    queue.send("default", {}, deadline=1.0)
+    page = Visitor(api, "boss", operates=True)
+    assert f'href="/all/retry?{query}"' in page.get(html.unescape(f"/tasks?{query}")).html
+    assert f'href="/tasks?{query}">Back to the list' in page.get(html.unescape(f"/all/retry?{query}")).html
 
 
 @on_sqlite

@@ -22,7 +22,7 @@ from recovery.errors import NotFound, RateLimited, RecoveryError, WrongState
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import number_of
 from recovery.http.service import actor, own_filter
-from recovery.http.views.links import resolved, selection_in
+from recovery.http.views.links import UNSETTLED, resolved, selection_in
 from recovery.http.views.site import Site
 from recovery.http.views.task import can_retry
 from recovery.model.access.rates import parse_rate
@@ -82,7 +82,7 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
     values: dict[str, Any] = {
         "action": action,
         "wanted": selection.shown,
-        "parameters": selection.parameters,
+        "parameters": selection.parameters | ({UNSETTLED: "1"} if UNSETTLED in request.query_params else {}),
         "fields": fields,
         "examples": examples,
         "counted_max": COUNTED_MAX,
