@@ -18,6 +18,7 @@ import sqlalchemy as sa
 from recovery.errors import NotFound, WrongState
 from recovery.model.exchange import Exchanged
 from recovery.model.messages import Ack, Claim, Delivery
+from recovery.storage.backends.base import is_autocommit
 from recovery.storage.callers.write_patterns import CHANGES_ROWS
 
 R = TypeVar("R")
@@ -26,6 +27,8 @@ COMMITS: Final = "writes to the queue and then commits changes of its own"
 CLAIMS: Final = "claims a task or a reply"
 USES_SERVICE: Final = "writes to the queue through a service"
 REPEATS: Final = "keeps writing to the queue"
+START_REMEDY: Final = "Move that code into a task function, or into a command of its own."
+"""For code that is stopped during the import, or in an `on_start` hook."""
 WRITES_MAX: Final = 1_000
 """How many writes other than sends are withheld. A loop that writes until nothing is left would never end."""
 INHERITED_VARIABLE: Final = "_RECOVERY_DRY_RUN"
@@ -138,7 +141,12 @@ class DryRun:
 def activate(dry_run: DryRun | None) -> None:
     """Withhold all writes from now on, or none."""
     DryRun.active = dry_run
-    for name, listener in (("after_cursor_execute", _notice_statement), ("commit", _before_commit)):
+    listeners: dict[str, Callable[..., None]] = {
+        "before_cursor_execute": _before_statement,
+        "after_cursor_execute": _notice_statement,
+        "commit": _before_commit,
+    }
+    for name, listener in listeners.items():
         is_listening = sa.event.contains(sa.Engine, name, listener)
         if dry_run is not None and not is_listening:
             sa.event.listen(sa.Engine, name, listener)
@@ -161,6 +169,11 @@ def withhold_until_exit() -> None:
     """Withhold all further writes of this process, also in its exit handlers, and of the processes that it starts."""
     os.environ[INHERITED_VARIABLE] = "1"
     activate(DryRun())
+
+
+def _before_statement(connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
+    if DryRun.active is not None and CHANGES_ROWS.match(statement) and is_autocommit(connection):
+        DryRun.active.withhold_commit(connection)
 
 
 def _notice_statement(connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:

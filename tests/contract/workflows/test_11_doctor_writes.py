@@ -213,6 +213,26 @@ def test_11_27_no_commit_notes_a_withheld_write_as_done(queue, engine, predict, 
 
 
 @pytest.mark.usefixtures("note_and_write")
+@pytest.mark.parametrize(
+    ("statement", "outcome"), [("INSERT INTO notes VALUES ('mailed')", "cannot tell"), ("SELECT 1", "goes on")]
+)
+def test_11_27_no_autocommit_notes_a_withheld_write_as_done(queue, engine, predict, statement, outcome):
+    def send_and_note():
+        queue.send("mail", {})
+        with sa.create_engine(engine.url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool).connect() as connection:
+            connection.execute(sa.text(statement)).close()
+
+    assert predict(between_steps(send_and_note)).outcome == outcome
+
+
+def test_11_27_doctor_says_what_to_do_about_a_hook_that_it_has_stopped(predict, note_and_write, capsys, caplog):
+    app = app_of(request=original)
+    app.on_start(lambda: note_and_write(WRITES["send"]))
+    assert "Move that code into a task function" in predict(app).reason
+    assert "CannotWithhold" not in capsys.readouterr().err + caplog.text
+
+
+@pytest.mark.usefixtures("note_and_write")
 def test_11_27_code_may_commit_after_a_duplicate_or_a_hooks_schedule(queue, engine):
     def write_and_note(write):
         write(queue)

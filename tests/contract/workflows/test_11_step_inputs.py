@@ -4,6 +4,7 @@ import base64
 import functools
 import logging
 import threading
+import weakref
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -11,6 +12,7 @@ from functools import cached_property
 from itertools import count
 from typing import Annotated
 
+import flask
 import pytest
 from pydantic import BaseModel, HttpUrl, SecretStr, create_model
 
@@ -346,6 +348,41 @@ def test_11_37_a_shared_client_with_a_logger_may_log_in_and_count(queue, fetch):
 
     before = len(fetch().sent)
     assert (run_to_end(queue, app_of(request=handler)).state, len(fetch().sent)) == ("done", before + 3)
+
+
+@pytest.mark.parametrize("place", ["around", "attribute"])
+def test_11_37_a_client_that_only_the_app_keeps_is_shared(queue, place):
+    def handler(_, task):
+        mailer = flask.current_app.extensions["mailer"] if place == "around" else find_app().mailer
+        task.once(mailer.send)
+        task.once(Mailer.send, mailer)
+        task.sleep(0)
+
+    app = app_of(request=handler)
+    find_app = weakref.ref(app)
+    if place == "around":
+        web = flask.Flask("shop")
+        web.extensions["mailer"] = Mailer()
+        app.around(web.app_context)
+    else:
+        app.on_start(lambda: setattr(app, "mailer", Mailer()))
+    assert run_to_end(queue, app).state == "done"
+
+
+@pytest.mark.parametrize(("fetch", "state"), [(get_mailer, "done"), (Mailer, "failed")], ids=["shared", "own"])
+def test_11_37_only_a_shared_client_may_trim_its_list(queue, fetch, state):
+    def send_and_trim(mailer):
+        mailer.sent.append("mail")
+        mailer.sent = mailer.sent[-10:]
+
+    assert ending(queue, lambda _: fetch(), send_and_trim).state == state
+
+
+@pytest.mark.parametrize("size", [None, 8])
+def test_11_37_a_cached_method_does_not_hide_a_change(queue, monkeypatch, size):
+    monkeypatch.setattr(Plain, "vat", functools.lru_cache(size)(lambda _: 19), raising=False)
+    task = ending(queue, lambda _: Plain(log=LOG, cents=100), lambda cart: [cart.vat(), redeem(cart)])
+    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
 
 
 @pytest.mark.parametrize("is_async", [False, True])
