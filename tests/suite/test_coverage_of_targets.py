@@ -14,7 +14,8 @@ BACKENDS = ("sqlite", "postgresql")
 ONLY_ON = {
     "sqlite": "9.6 9.7 9.30 14.25",
     "postgresql": "9.18 9.22 9.23 9.31 12.7",  # SQLite has no server, no isolation levels and no locks of keys.
-    None: "8.25 9.8 9.9 9.29 10.2 10.4 14.22 14.23 14.24",  # These make their own SQLite files, or need no database.
+    # These make their own SQLite files, or need no database.
+    None: "8.25 9.8 9.9 9.29 10.2 10.4 14.22 14.23 14.24 14.26",
 }
 ELSEWHERE = {
     "1.1": "defines terms",

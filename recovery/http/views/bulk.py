@@ -42,7 +42,7 @@ from recovery.queue.selection import (
     spares_started,
     to_cancel,
 )
-from recovery.repositories.sql.retries.retrying import RetrySql, Skip
+from recovery.repositories.sql.retries.retrying import RetrySql, SkipReason
 from recovery.repositories.sql.unit import Unit
 from recovery.short_ids import SHORT_ID_CHARACTERS, short_id
 from recovery.storage.settings import Settings
@@ -101,7 +101,7 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
     return await site.render("confirm", request, access, **values, **await site.details(examples, access))
 
 
-def _skips(connection: sa.Connection, settings: Settings, task_ids: list[str], by: Actor) -> dict[str, Skip]:
+def _skips(connection: sa.Connection, settings: Settings, task_ids: list[str], by: Actor) -> dict[str, SkipReason]:
     return RetrySql(Unit(connection, settings)).bulk_skips(task_ids, by)
 
 
