@@ -43,7 +43,7 @@ class AsyncAppQueue(AsyncQueue):
     async def _poll(self, call: Callable[[], R]) -> R:
         return await self._app_database.outside_loop(self._sync, call, is_poll=True)
 
-    async def _send(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    async def forward_send(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         call = methodcaller(method, *args, **kwargs)
         queue = self._app_database.target_of(await self._opened_sync())
         session = self._app_database.session_to_join(queue, own_transaction=self._own_transaction)
@@ -51,7 +51,7 @@ class AsyncAppQueue(AsyncQueue):
             return await self._call(call, queue)
         return await session.awaited(partial(call, AwaitedInbox(queue, session)), self._call)
 
-    async def _change(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    async def forward_change(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         call = methodcaller(method, *args, **kwargs)
         queue = self._app_database.target_of(await self._opened_sync())
         session = self._app_database.session_to_join(queue, own_transaction=self._own_transaction, method=method)
@@ -59,15 +59,15 @@ class AsyncAppQueue(AsyncQueue):
             return await self._call(call, queue)
         return await session.awaited(partial(session.call, queue, method, call), self._call)
 
-    async def _read(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    async def forward_read(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         if (session := task_session()) is not None and session.can_await_changed_tasks():
-            return await self._change(method, *args, **kwargs)
+            return await self.forward_change(method, *args, **kwargs)
         return await self._with_sync(methodcaller(method, *args, **kwargs))
 
 
 for _name in SENDING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue._send, _name))
+    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_send, _name))
 for _name in CHANGING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue._change, _name))
+    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_change, _name))
 for _name in READING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue._read, _name))
+    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_read, _name))
