@@ -88,7 +88,7 @@ test-slow: setup ## run the other tests of CI: more cases, kills, upgrades, the 
 HANDOVERS := tests/worker/execution tests/worker/pool tests/worker/embedded tests/worker/batches
 
 test-jitter: setup ## look for races in the worker, with random delays between its threads (SEED=)
-	$(SEEDED)$(BIN)/pytest -n 5 --jitter --target test $(HANDOVERS) $(TESTS)
+	$(SEEDED)$(BIN)/pytest -n 5 --jitter -m "not slow and not release" $(HANDOVERS) $(TESTS)
 
 test-windows: setup ## run the tests for Windows under Wine (WINDOWS=program; see tools/windows_tests.py)
 	$(BIN)/python -m tools.windows_tests $(TESTS)
