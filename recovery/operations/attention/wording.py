@@ -27,7 +27,7 @@ from recovery.operations.growth import Growth
 from recovery.operations.workload_statistics import MINUTE
 from recovery.repositories.sql.access.webhook_deliveries import REFUSALS_MAX
 from recovery.repositories.sql.schedules.stored_schedules import ScheduleTimeRow
-from recovery.repositories.sql.tasks.rerun_entries import RerunCount
+from recovery.repositories.sql.tasks.rerun_entries import OUTSIDE_WORK_REMEDY, RerunCount
 from recovery.short_ids import short_id
 from recovery.storage.moves.marks import Departure
 
@@ -322,7 +322,8 @@ def frequent_reruns(count: RerunCount, now: float) -> Concern:
     minutes = int(now - count.since) // MINUTE + 1
     sentence = (
         f"{count.total} tasks of {subject_of(count.function, count.queue)} ran twice or more in the last {minutes} "
-        "min, because other transactions changed the same rows. Their histories name the column and the remedy"
+        f"min, because other transactions changed the same rows. {OUTSIDE_WORK_REMEDY}. Their histories name the "
+        "column, and say how to avoid the conflict"
     )
     return _with_error(kinds.RERUNS, Affected(count.total, (count.task_id,)), sentence)
 

@@ -16,7 +16,7 @@ from recovery import handlers
 from recovery.errors import RecoveryError
 from recovery.model.frozen import set_fields
 from recovery.queue import Queue, database_runtime
-from recovery.repositories.sql.tasks.rerun_entries import RerunSql
+from recovery.repositories.sql.tasks.rerun_entries import OUTSIDE_WORK_REMEDY, RerunSql
 from recovery.repositories.sql.unit_runner import UnitRunner
 from recovery.short_ids import short_id
 from recovery.storage.callers import kept_rows
@@ -28,9 +28,7 @@ from recovery.worker.sessions import left_open
 from recovery.worker.sessions.reruns import Conflict
 from recovery.worker.sessions.uncommitted import SessionWatch
 
-RUNS_AGAIN: Final = (
-    "{function!r} is running again, because {cause}. Whatever else the function does is repeated too. {remedy}."
-)
+RUNS_AGAIN: Final = "{function!r} is running again, because {explanation}."
 TURN_POLL_SECONDS: Final = 0.005
 TURN_SECONDS_MAX: Final = 60.0
 """How long a rerun waits for the others that have had a conflict on the same row."""
@@ -136,7 +134,8 @@ class SessionScope:
         attempt = self._attempt
         queue = self._worker.queue
         claims = [member.claim for member in attempt.members]
-        reason = f"ran again, because {conflict.cause}. {conflict.remedy}"
+        explanation = f"{conflict.cause}. {OUTSIDE_WORK_REMEDY}. {conflict.remedy}"
+        reason = f"ran again, because {explanation}"
         units = UnitRunner(database_runtime(queue).transactions, queue.settings)
         future = self._worker.database_threads.submit(
             units.write, lambda unit: RerunSql(unit).add(claims, attempt.callee.name, number, reason), repeatable=True
@@ -146,7 +145,7 @@ class SessionScope:
             future.result()
         except RecoveryError:
             return False
-        warn_once(RUNS_AGAIN.format(function=attempt.callee.name, cause=conflict.cause, remedy=conflict.remedy))
+        warn_once(RUNS_AGAIN.format(function=attempt.callee.name, explanation=explanation))
         return True
 
     async def _take_turn(self, row: object) -> bool:

@@ -15,6 +15,9 @@ from recovery.repositories.sql.lookups import LookupSql
 
 COUNT_SECONDS: Final = 3_600
 """For how long a function's reruns are added up, and for how long after the last one they are reported."""
+OUTSIDE_WORK_REMEDY: Final = (
+    "Each run repeats outside work, such as a mail or a charge, so send that as a task of its own"
+)
 
 
 class RerunCount(NamedTuple):
