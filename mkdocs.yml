@@ -14,59 +14,111 @@ markdown_extensions:
 nav:
   - Home: README.md
   - Start:
+      - docs/install.md
       - Tutorial: docs/tutorial.md
       - docs/concepts.md
+      - docs/guarantees.md
       - examples/README.md
       - docs/tasks/celery.md
       - docs/tasks/job-table.md
-  - Database:
-      - docs/database/choose.md
-      - docs/database/migrate.md
-      - docs/database/repositories.md
-      - docs/database/sqlalchemy.md
-      - docs/database/broker.md
-      - docs/database/benchmarks.md
   - Tasks:
+      - docs/tasks/define.md
       - docs/tasks/send.md
+      - docs/tasks/exactly-once.md
+      - docs/tasks/side-effects.md
+      - docs/tasks/retries.md
+      - docs/tasks/schedules.md
+      - docs/tasks/keys.md
+      - docs/tasks/arguments.md
+      - docs/tasks/hooks.md
+      - docs/tasks/progress.md
+      - docs/tasks/long-jobs.md
+      - docs/tasks/secrets.md
+      - docs/tasks/testing.md
+      - docs/tasks/change.md
       - docs/tasks/handlers.md
+  - Web applications:
+      - docs/web/flask.md
+      - docs/web/fastapi.md
+      - docs/web/embedded.md
+  - Workers:
       - docs/tasks/workers.md
       - docs/tasks/speed.md
       - docs/tasks/batches.md
-      - docs/tasks/long-jobs.md
-      - docs/tasks/live-progress.md
       - docs/tasks/limits.md
-      - docs/tasks/secrets.md
-      - docs/tasks/workflows.md
-      - docs/tasks/testing.md
+      - docs/tasks/tenants.md
+  - Workflows:
+      - docs/workflows/basics.md
+      - docs/workflows/failures.md
+      - docs/workflows/people.md
+      - docs/workflows/events.md
+      - docs/workflows/changes.md
+  - Database:
+      - docs/database/choose.md
+      - docs/database/migrate.md
+      - docs/database/alembic.md
+      - docs/database/move.md
+      - docs/database/repositories.md
+      - docs/database/own-worker.md
+      - docs/database/receipts.md
+      - docs/database/broker.md
+      - docs/database/feed.md
+      - docs/database/benchmarks.md
   - Integrations:
+      - docs/integrations/page.md
       - docs/integrations/service.md
       - docs/integrations/webhooks.md
       - docs/integrations/customer-webhooks.md
+      - docs/integrations/replies.md
       - docs/integrations/python-agents.md
       - docs/integrations/agents.md
       - docs/integrations/worktrees.md
   - Operations:
       - docs/operations/deploy.md
-      - docs/operations/windows.md
-      - Team file: docs/operations/team-file.md
+      - docs/operations/monitor.md
+      - docs/operations/retention.md
       - docs/operations/backup.md
       - docs/operations/troubleshooting.md
+      - Team file: docs/operations/team-file.md
+      - docs/operations/windows.md
+  - Upgrading:
+      - docs/upgrading/index.md
+      - docs/upgrading/0.14.0.md
+      - docs/upgrading/0.13.0.md
+      - docs/upgrading/0.12.0.md
+      - docs/upgrading/0.11.0.md
+      - docs/upgrading/0.10.0.md
+      - docs/upgrading/0.9.0.md
+      - docs/upgrading/0.8.0.md
+      - docs/upgrading/0.7.0.md
+      - docs/upgrading/0.6.0.md
+      - docs/upgrading/0.5.0.md
+      - docs/upgrading/0.4.0.md
+      - docs/upgrading/0.3.0.md
+      - docs/upgrading/0.2.0.md
+      - docs/upgrading/0.1.0.md
   - Reference:
       - Python: docs/reference/python.md
       - Command: docs/reference/cli.md
       - HTTP: docs/reference/http.md
       - Tables: docs/reference/tables.md
       - Contract: docs/reference/contract.md
-      - docs/reference/edge-cases.md
+      - docs/reference/task-functions.md
+      - docs/reference/workers.md
+      - docs/reference/workflows.md
       - docs/reference/connections.md
-      - docs/reference/monitoring.md
-      - docs/reference/equivalents.md
+      - docs/reference/migrations.md
+      - docs/reference/secrets.md
+      - docs/reference/service.md
+      - docs/reference/customer-webhooks.md
       - docs/reference/coding-agents.md
+      - docs/reference/monitoring.md
+      - docs/reference/edge-cases.md
+      - docs/reference/equivalents.md
       - docs/reference/benchmark-scenarios.md
       - docs/reference/fault-tests.md
   - Internals:
       - docs/internals/follow-a-task.md
       - docs/internals/architecture.md
-      - docs/internals/guarantees.md
       - CONTRIBUTING.md
       - CHANGELOG.md

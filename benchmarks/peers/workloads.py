@@ -22,7 +22,7 @@ FILL_ORDERS = (
     " INSERT INTO orders SELECT id, 'new' FROM numbers"
 )
 INSERT_ORDER = "INSERT INTO orders VALUES ({id}, 'new')"
-CONFIRM_ORDER = "UPDATE orders SET state = 'confirmed' WHERE id = {id}"
+CONFIRM_ORDER = "UPDATE orders SET state = 'confirmed' WHERE id = {id} AND state = 'new'"
 UNCONFIRMED_ORDERS = "SELECT count(*) FROM orders WHERE state <> 'confirmed'"
 BACKLOG_WARM_UP_TASKS = 150
 """recovery prepares new statements after 100 tasks."""

@@ -11,7 +11,7 @@ handlers at once.
 In the last group, the function has `batch=100` and one slot. It sends the UPDATEs of a call with one `executemany`, or
 one by one, and commits them with the results. pgqueuer is tuned for this work: its handlers run concurrently, on a pool
 of connections. It has no batch handlers, so in its last row, code of ours gathers their UPDATEs into one `executemany`.
-BeanQueue runs the tasks of a batch one after the other in one transaction, which also stores their endings.
+BeanQueue runs the tasks of a batch one after the other in one transaction, which also stores their outcomes.
 
 The ratio is the speed of the first row of a group divided by that of another row. It is the median of the rounds'
 ratios, and so can differ from the ratio of the rates in the table.

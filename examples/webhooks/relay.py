@@ -100,18 +100,19 @@ def deliver(session, claim, endpoint_id: int, event_id: int):
     if endpoint is None or not endpoint.is_enabled:
         cancel_if_disabled(claim.task_id, endpoint_id)
         return recovery.Later(0, DISABLED)
+    # Below, only add rows or use update(). Assigning to `endpoint` could be a conflict, and then this posts again.
     sent = post_webhook(
         endpoint.url, event.body, webhook_id=event.webhook_id, secret=endpoint.secret, allow_private=ALLOW_PRIVATE
     )
-    outcome = {"seconds": sent.seconds, "status": sent.status, "error": sent.error, "response": sent.body}
-    session.add(Attempt(endpoint_id=endpoint_id, event_id=event_id, **outcome))
-    ending = sent.ending(whole_tenant=True)
-    failing_seconds = track_health(session, endpoint_id, has_failed=ending is not None)
-    has_given_up = sent.is_permanent or (isinstance(ending, recovery.Retry) and claim.is_last_attempt)
+    details = {"seconds": sent.seconds, "status": sent.status, "error": sent.error, "response": sent.body}
+    session.add(Attempt(endpoint_id=endpoint_id, event_id=event_id, **details))
+    outcome = sent.ending(whole_tenant=True)
+    failing_seconds = track_health(session, endpoint_id, has_failed=outcome is not None)
+    has_given_up = sent.is_permanent or (isinstance(outcome, recovery.Retry) and claim.is_last_attempt)
     if sent.status == 410 or (has_given_up and failing_seconds > DEAD_AFTER_SECONDS):
         disable(session, endpoint_id)
         return recovery.Later(0, DISABLED)  # Its next run cancels this task too.
-    return ending
+    return outcome
 
 
 def track_health(session, endpoint_id: int, has_failed: bool) -> float:

@@ -1,4 +1,4 @@
-"""Each name, argument, option, route and import path of the last release is still there, or is in the changelog.
+"""Each name, argument, option, route and import path of the last release is still there, or has an upgrade step.
 
 `last_release.surface.txt` has a line for each. `python -m tests.compat.test_surface` prints those of today.
 """
@@ -87,13 +87,13 @@ def last_name(line):
 
 
 @pytest.mark.slow  # It imports pydantic-ai.
-def test_the_changelog_names_whatever_is_gone():
+def test_the_upgrade_steps_name_whatever_is_gone():
     """A required argument may become optional."""
     today = set(surface())
     gone = [line for line in RELEASED if not {line, line.replace("required", "optional")} & today]
     names = {last_name(line) for line in gone if not MADE_BY_THE_LIBRARY.match(line)}
-    newest_changes = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")[1]
-    upgrade_steps = newest_changes.partition("### Upgrading")[2]
+    version = re.search(r"^## (.*)", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)[1]
+    upgrade_steps = (ROOT / f"docs/upgrading/{version}.md").read_text("utf-8")
     assert names - set(re.findall(r"[\w-]+", " ".join(re.findall("`(.*?)`", upgrade_steps)))) == set()
 
 

@@ -1,4 +1,4 @@
-"""The application of docs/integrations/customer-webhooks.md, against endpoints on a server of the test's own."""
+"""The application of docs/reference/customer-webhooks.md, against endpoints on a server of the test's own."""
 
 import runpy
 import shutil

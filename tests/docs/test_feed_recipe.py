@@ -1,4 +1,4 @@
-"""The recipe of docs/tasks/send.md that follows an upstream feed."""
+"""The recipe of docs/database/feed.md that follows an upstream feed."""
 
 import re
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from recovery import Queue
 from tests.plugins.commands import ROOT
 
-CODE = re.search(r"```python\n(# feed\.py\n.*?)```", (ROOT / "docs/tasks/send.md").read_text(), re.DOTALL)[1]
+CODE = re.search(r"```python\n(# feed\.py\n.*?)```", (ROOT / "docs/database/feed.md").read_text(), re.DOTALL)[1]
 EVENTS = [{"id": number} for number in range(5)]
 
 

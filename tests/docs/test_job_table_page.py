@@ -11,9 +11,9 @@ from tests.docs.guides.examples import example
 pytestmark = pytest.mark.slow
 
 
-def test_each_open_row_gets_one_task_and_follows_its_ending(open_queue, database_url, tmp_path):
+def test_each_open_row_gets_one_task_and_follows_its_outcome(open_queue, database_url, tmp_path):
     source = tmp_path / "exports.py"
-    source.write_text(example("job-table", "# exports.py").replace("sqlite:///shop.db", database_url))
+    source.write_text(example("tasks/job-table", "# exports.py").replace("sqlite:///shop.db", database_url))
     names = runpy.run_path(str(source), run_name="exports")
     app, job, sessions = names["app"], names["Job"], names["Session"]
     queue = open_queue(principal="shop", clock=None)

@@ -1,4 +1,4 @@
-"""The program of docs/tasks/live-progress.md."""
+"""The program of docs/tasks/progress.md."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def page(database_url, monkeypatch):
     monkeypatch.setenv("RECOVERY_URL", database_url)
-    exec(example("live-progress", "# live.py"), names := {})
+    exec(example("tasks/progress", "# live.py"), names := {})
     return names
 
 
@@ -68,7 +68,7 @@ process.on("exit", () => console.log(bar.value, label.textContent));
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node")
 def test_the_browser_connects_again_after_a_proxys_error_until_the_end():
-    program = BROWSER + example("live-progress", "new EventSource")
+    program = BROWSER + example("tasks/progress", "new EventSource")
     assert subprocess.run(["node"], input=program, capture_output=True, text=True, check=True).stdout == "0.5 done\n"
 
 

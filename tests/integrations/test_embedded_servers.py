@@ -33,7 +33,7 @@ SERVERS = {"uvicorn": "uvicorn api:api --port={port}", "gunicorn": "gunicorn web
 
 @pytest.fixture
 def start(tmp_path, database_url):
-    page = (ROOT / "docs/tasks/workers.md").read_text()
+    page = (ROOT / "docs/web/embedded.md").read_text()
     for text, name in re.findall(r"```python\n(# (\w+\.py)\n.*?)```", page, re.DOTALL):
         (tmp_path / name).write_text(text.replace("slots=8", "slots=8, grace_seconds=1"))
     (tmp_path / "jobs.py").write_text(JOBS)

@@ -71,7 +71,7 @@ app.handler("default")(lambda payload: time.sleep(0.01))
 @pytest.fixture
 def store(tmp_path, database_url):
     """A folder with the example, whose tables exist."""
-    page = (ROOT / "docs/database/sqlalchemy.md").read_text()
+    page = (ROOT / "docs/web/flask.md").read_text()
     (tmp_path / "store.py").write_text(re.search(r"```python\n(# store\.py\n.*?)```", page, re.DOTALL)[1])
     (tmp_path / "wsgi.py").write_text(WSGI)
     run(sys.executable, "-m", "flask", "--app", "store", "create-tables", cwd=tmp_path, DATABASE_URL=database_url)

@@ -270,7 +270,7 @@ SERVERS = {
 def test_9_28_the_guides_embedded_workers_start_work_and_stop(start, queue, tmp_path, server):
     pytest.importorskip(server)
     program, heading = SERVERS[server]
-    guide = (ROOT / "docs/tasks/workers.md").read_text("utf-8")
+    guide = (ROOT / "docs/web/embedded.md").read_text("utf-8")
     (tmp_path / heading.removeprefix("# ")).write_text(guide.partition(f"{heading}\n")[2].partition("```")[0])
     (tmp_path / "jobs.py").write_text(f"{JOBS}\n@app.task\ndef export(user_id: int):\n    return user_id\n")
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -146,7 +146,7 @@ def test_9_14_a_chosen_second_set_of_tables_gets_a_warning(empty_url, caplog, qu
 @pytest.mark.slow
 @only_postgresql
 def test_9_14_the_recipe_for_tenants(database_url, engine):
-    guide = (ROOT / "docs/database/sqlalchemy.md").read_text().partition("### One schema per tenant")[2]
+    guide = (ROOT / "docs/reference/connections.md").read_text().partition("## One schema per tenant")[2]
     recipe = {"recovery": recovery, "sa": sa, "Session": sessionmaker(engine)}
     exec(guide.split("```")[1].removeprefix("py").replace('"jobs"', repr(SCHEMA)), recipe)
     tenants = ("acme", "Bolt Ltd")

@@ -1,13 +1,19 @@
-"""Finds the examples in the guides on tasks and databases, and sets the size of their runs."""
+"""Finds the examples in the pages on tasks, workflows and databases, and sets the size of their runs."""
 
 import re
 
 from tests.plugins.commands import ROOT
 
-PAGES = {page.stem: page for folder in ("tasks", "database") for page in (ROOT / "docs" / folder).glob("*.md")}
+PATTERNS = (
+    *(f"{folder}/*.md" for folder in ("tasks", "web", "workflows", "database")),
+    *(f"reference/{name}.md" for name in ("task-functions", "workflows", "connections", "service")),
+)
+PAGES = {f"{page.parent.name}/{page.stem}": page for pattern in PATTERNS for page in (ROOT / "docs").glob(pattern)}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COUNT = 1_000
 NUMBERS = range(COUNT)
+FEW = NUMBERS[:100]
+"""For programs as handlers. Each task starts processes, so a thousand would take minutes."""
 TENANTS = 20
 PER_TENANT = COUNT // TENANTS
 BAD = tuple(range(7, COUNT, 101))

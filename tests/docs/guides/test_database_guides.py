@@ -1,4 +1,4 @@
-"""The examples of docs/database/ give the true answer at real size. `conftest.py` says how they are run."""
+"""The examples of docs/database/ and docs/web/ give the true answer at real size. `conftest.py` says how they run."""
 
 import shutil
 import subprocess
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.release(part="guides")
 
 def test_the_flask_store_adds_each_reward_once(project):
     """Each order is rewarded when it is placed. Meanwhile, as many further rewards go to 20 orders."""
-    project.save("store", example("sqlalchemy", "# store.py"))
-    project.save("worker", example("sqlalchemy", "# worker.py"))
+    project.save("store", example("web/flask", "# store.py"))
+    project.save("worker", example("web/flask", "# worker.py"))
     assert project.start("flask --app store create-tables").wait() == 0
     client = project.serve("flask --app store run --port {port}")
     project.work("--app worker:jobs")
@@ -41,7 +41,7 @@ def test_a_value_that_is_computed_from_a_shared_row_loses_no_update(project, loc
 
         jobs.around(create_app().app_context)
     """
-    project.save("store", example("sqlalchemy", "# store.py"), function)
+    project.save("store", example("web/flask", "# store.py"), function)
     project.sql('CREATE TABLE "order" (id integer PRIMARY KEY, points integer)')
     project.sql('INSERT INTO "order" VALUES (:id, 0)', [{"id": tenant} for tenant in range(TENANTS)])
     payloads = [{"recovery:function": "add_points", "order_id": number // PER_TENANT} for number in NUMBERS]
@@ -74,7 +74,7 @@ def test_the_fastapi_shop_has_one_stock_change_and_one_mail_for_each_order(
 ):
     url = sa.make_url(project.url).set(drivername=f"{backend}+{driver}")
     monkeypatch.setenv("SHOP_DATABASE", url.render_as_string(hide_password=False))
-    project.save("shop", example("sqlalchemy", "def take_from_stock"), EMBEDDED if is_embedded else "")
+    project.save("shop", example("web/fastapi", "def take_from_stock"), EMBEDDED if is_embedded else "")
     client = project.serve("uvicorn shop:api --port {port}")
     if not is_embedded:
         project.work("--app shop:app")
@@ -98,7 +98,7 @@ def test_each_invoice_stays_in_the_schema_of_its_tenant(project):
     project.sql("CREATE SCHEMA jobs")
     recovery.migrate(project.url, schema="jobs")
     project.queue = project.stack.enter_context(recovery.Queue.open(project.url, principal="shop", schema="jobs"))
-    shop = project.load("shop", SESSION, example("sqlalchemy", "def invoice"))
+    shop = project.load("shop", SESSION, example("reference/connections", "def invoice"))
     for tenant in range(TENANTS):
         project.sql(f'CREATE SCHEMA "Firm {tenant}"')
         project.sql(f'CREATE TABLE "Firm {tenant}".orders AS SELECT generate_series(0, 99) AS id, NULL AS state')
@@ -122,12 +122,12 @@ def test_four_copies_of_each_program_book_each_price_once(project):
         copies = [project.start(f"python {command}") for _ in range(4)]
         assert [copy.wait() for copy in copies] == [0] * 4
 
-    project.save("database", example("repositories", "# database.py"))
-    project.save("sender", example("repositories", "# sender.py"))
+    project.save("database", example("database/own-worker", "# database.py"))
+    project.save("sender", example("database/own-worker", "# sender.py"))
     failing_price = "1 / 0 if order_id in BAD and claim.attempt == 1 else 100 * order_id"
-    project.save("worker", replaced(example("repositories", "# worker.py"), "100 * order_id", failing_price))
-    project.save("dispatcher", example("repositories", "# dispatcher.py"))
-    project.save("report", example("repositories", "# report.py"))
+    project.save("worker", replaced(example("database/own-worker", "# worker.py"), "100 * order_id", failing_price))
+    project.save("dispatcher", example("database/own-worker", "# dispatcher.py"))
+    project.save("report", example("database/own-worker", "# report.py"))
     project.sql("CREATE TABLE orders (id integer PRIMARY KEY, cents integer NOT NULL)")
     run_copies("sender.py " + " ".join(map(str, NUMBERS)))
     run_copies("worker.py")
@@ -151,16 +151,16 @@ def test_each_event_crosses_the_broker_once_and_in_order(new_project, backend, m
     monkeypatch.setenv("SHOP_URL", shop.url)
     monkeypatch.setenv("BILLING_URL", billing.url)
     monkeypatch.setenv("REDIS_URL", f"redis://127.0.0.1:{port}")
-    change_order = shop.load("shop", example("broker", "# shop.py")).change_order
-    shop.save("relay", example("broker", "# relay.py"))
-    billing.save("consumer", example("broker", "# consumer.py"))
-    billing.save("billing", example("broker", "# billing.py"))
+    change_order = shop.load("shop", example("database/broker", "# shop.py")).change_order
+    shop.save("relay", example("database/broker", "# relay.py"))
+    billing.save("consumer", example("database/broker", "# consumer.py"))
+    billing.save("billing", example("database/broker", "# billing.py"))
     shop.sql("CREATE TABLE orders (id integer PRIMARY KEY, state text)")
     shop.sql("INSERT INTO orders VALUES (:id, 'new')", [{"id": tenant} for tenant in range(TENANTS)])
     counter = "serial" if backend == "postgresql" else "integer"
     billing.sql(f"CREATE TABLE order_history (id {counter} PRIMARY KEY, order_id integer, state text)")
 
-    start_redis, create_group = example("broker", "redis-server").splitlines()
+    start_redis, create_group = example("database/broker", "redis-server").splitlines()
     shop.start(f"{start_redis} --port {port}")
     wait_for(lambda: shop.start(create_group).wait() == 0)
     shop.work('--url "$SHOP_URL" --app relay:app')

@@ -1,4 +1,4 @@
-"""Each example in the guides on tasks and databases has a run at real size, or a reason why it has none."""
+"""Each example on tasks, workflows and databases has a run at real size, or a reason why it has none."""
 
 import ast
 import re
@@ -7,27 +7,33 @@ from pathlib import Path
 from tests.docs.guides.examples import PAGES, blocks, example
 
 PROGRAM_AS_HANDLER = re.compile(r"recovery work .* -- ", re.DOTALL)
+IS_A_TEST = "is a test, with a manual clock and no worker process"
 LEFT_OUT = {
-    ("choose", "# copy_tables.py"): "copies tables, and has no tasks",
-    ("migrate", "def upgrade"): "is a migration",
-    ("repositories", "# async_shop.py"): "takes one task through its states, and has no loop",
-    ("repositories", "# refund.py"): "stores one receipt, and has no tasks",
-    ("sqlalchemy", "ChargeAttempt"): "needs a bank; test_customer_webhooks_page.py runs the same pattern under kills",
-    ("sqlalchemy", "# test_ordering.py"): "is a test, with a manual clock and no worker process",
-    ("sqlalchemy", "sslmode="): "only sets a URL",
-    ("handlers", "from jobs import export"): "only sends two tasks; their function has a run",
-    ("job-table", "# exports.py"): "has its own run, in test_job_table_page.py",
-    ("job-table", "adopt.send()"): "only adds three rows",
-    ("live-progress", "# live.py"): "only reads tasks; test_live_progress_page.py runs it",
-    ("limits", "--rate 1/hour"): "shows the message about one waiting task",
-    ("limits", "backlog=100_000"): "only sends, and needs 100,000 tasks to reach its limit",
-    ("send", "queue.claim("): "takes one task through its states, and has no loop",
-    ("send", "queue.cancel("): "only cancels one task",
-    ("testing", "# test_orders.py"): "is a test, with a manual clock and no worker process",
-    ("testing", "# test_shop.py"): "is a test, with a manual clock and no worker process",
-    ("testing", "def refund"): "is a test, with a manual clock and no worker process",
-    ("workflows", "bank.CardDeclined"): "is a fragment of a function, which the tests of clause 11.36 run",
-    ("workflows", "cat > merge"): "runs four programs for each request, which would take too long",
+    ("database/move", "# copy_tables.py"): "copies tables, and has no tasks",
+    ("database/alembic", "def upgrade"): "is a migration",
+    ("database/repositories", "# first_task.py"): "takes one task through its states, and has no loop",
+    ("database/repositories", "# async_shop.py"): "takes one task through its states, and has no loop",
+    ("database/receipts", "# refund.py"): "stores one receipt, and has no tasks",
+    ("web/fastapi", "# test_ordering.py"): IS_A_TEST,
+    ("tasks/arguments", "# reports.py"): "only shows the type of one argument",
+    ("tasks/change", "# jobs.py"): "only shows that one old task still runs",
+    ("tasks/handlers", "Queue.open"): "only sends one task; its handler has a run",
+    ("tasks/job-table", "# exports.py"): "has its own run, in test_job_table_page.py",
+    ("tasks/job-table", "adopt.send()"): "only adds three rows",
+    ("tasks/keys", "queue.cancel("): "only cancels one task",
+    ("tasks/limits", "--rate 1/hour"): "shows the message about one waiting task",
+    ("tasks/limits", "backlog=100_000"): "only sends, and needs 100,000 tasks to reach its limit",
+    ("tasks/progress", "# photos.py"): "only reports progress",
+    ("tasks/progress", "# live.py"): "only reads tasks; test_live_progress_page.py runs it",
+    ("tasks/schedules", "add_schedule"): "only stores a schedule",
+    ("tasks/testing", "# test_orders.py"): IS_A_TEST,
+    ("tasks/testing", "# test_shop.py"): IS_A_TEST,
+    ("tasks/testing", "def refund"): IS_A_TEST,
+    ("tasks/workers", "# jobs.py"): "is the function of web/embedded, which has a run",
+    ("workflows/changes", "# shop.py"): "is the first step of the workflow in workflows/failures, which has a run",
+    ("workflows/failures", "bank.CardDeclined"): "is a fragment of a function, which the tests of clause 11.36 run",
+    ("reference/connections", "sslmode="): "only sets a URL",
+    ("reference/workflows", "cat > merge"): "runs four programs for each request, which would take too long",
 }
 
 

@@ -1,4 +1,4 @@
-"""The shop of docs/database/sqlalchemy.md, as the page has it."""
+"""The shop of docs/web/fastapi.md, as the page has it."""
 
 import asyncio
 import contextlib
@@ -15,8 +15,9 @@ from tests.docs.doc_blocks import run
 from tests.plugins.commands import ROOT
 from tests.plugins.ports import free_port
 
-PAGE = (ROOT / "docs/database/sqlalchemy.md").read_text().partition("## A small shop")[2]
-PROGRAM, COMMANDS = re.findall(r"```(?:python|sh)\n(.*?)```", PAGE, re.DOTALL)[:2]
+PAGE = (ROOT / "docs/web/fastapi.md").read_text()
+PROGRAM, SESSION = re.findall(r"```(?:python|console)\n(.*?)```", PAGE, re.DOTALL)[:2]
+COMMANDS = "\n".join(re.findall(r"^\$ (.*)", SESSION, re.MULTILINE))
 
 
 def async_url(url):
@@ -60,7 +61,7 @@ def test_a_handler_that_runs_twice_changes_the_stock_once(database_url, engine, 
 @pytest.mark.slow
 def test_the_commands(database_url, engine, tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
-    commands = COMMANDS.replace("8000", str(free_port()))
+    commands = COMMANDS.replace("8062", str(free_port()))
     commands = commands.replace("sqlite+aiosqlite:///shop.db", f"'{async_url(database_url)}'")
     printed = run("console", commands, tmp_path)
     assert "To ann@example.com: Your 2 items are on their way." in printed

@@ -1,4 +1,4 @@
-"""The programs of docs/database/repositories.md, as the page has them."""
+"""The programs of docs/database/own-worker.md, as the page has them."""
 
 import shlex
 import sys
@@ -14,7 +14,7 @@ from tests.docs.doc_blocks import BLOCK, FILE_NAME, run
 from tests.plugins.commands import ROOT
 from tests.plugins.databases import only_postgresql
 
-BLOCKS = BLOCK.findall((ROOT / "docs/database/repositories.md").read_text())
+BLOCKS = BLOCK.findall((ROOT / "docs/database/own-worker.md").read_text())
 ORDERS = range(1, 41)
 
 
