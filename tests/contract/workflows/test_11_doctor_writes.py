@@ -308,11 +308,31 @@ subprocess.run([sys.executable, "-c", send], check=True)
 
 
 @pytest.mark.slow
-def test_11_27_doctor_withholds_the_writes_of_an_import_and_of_its_processes(command):
-    (command.folder / "firm.py").write_text(WRITES_AT_IMPORT)
-    ran = command.end(command.start("doctor", "--app", "firm:app"))
+@pytest.mark.parametrize("code", [("--app", "firm:app"), ("--handler", "firm:handle")], ids=["app", "handler"])
+def test_11_27_doctor_withholds_the_writes_of_an_import_and_of_its_processes(command, code):
+    (command.folder / "firm.py").write_text(WRITES_AT_IMPORT + "def handle(payload): ...")
+    ran = command.end(command.start("doctor", *code, RECOVERY_APP="firm:app"))
     with Queue.open(command.url) as queue:
         assert (ran.code, queue.count_tasks(), queue.schedules()) == (0, 0, []), ran.err
+
+
+COMMITS_AT_IMPORT = """
+import os, recovery, sqlalchemy as sa
+
+app = recovery.App(principal="firm")
+app.get_queue().send("mail", {}, delay="1h")
+with recovery.open_engine(os.environ["RECOVERY_URL"]).begin() as connection:
+    connection.execute(sa.text("CREATE TABLE starts (version text)"))
+    connection.execute(sa.text("INSERT INTO starts VALUES ('v2')"))
+"""
+
+
+@pytest.mark.slow
+def test_11_27_doctor_without_a_replay_imports_an_app_as_any_command_does(command):
+    (command.folder / "firm.py").write_text(COMMITS_AT_IMPORT)
+    ran = command.end(command.start("doctor", RECOVERY_APP="firm:app"))
+    with Queue.open(command.url) as queue:
+        assert (ran.code < 2, queue.count_tasks()) == (True, 1), ran.err
 
 
 @pytest.mark.slow
