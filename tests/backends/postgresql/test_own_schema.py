@@ -153,7 +153,7 @@ def test_9_14_the_recipe_for_tenants(database_url, engine):
     for tenant in tenants:
         with Session(engine) as session, session.begin():
             session.execute(sa.text(f'CREATE SCHEMA "{tenant}"'))
-            session.execute(sa.text(f'CREATE TABLE "{tenant}".orders AS SELECT 1 AS id, NULL AS state'))
+            session.execute(sa.text(f"""CREATE TABLE "{tenant}".orders AS SELECT 1 AS id, 'new' AS state"""))
             recipe["request_invoice"](session, tenant, 1)
     with Queue.open(database_url, principal="shop", schema=SCHEMA) as queue:
         run_claimable(queue, recipe["app"])

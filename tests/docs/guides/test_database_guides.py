@@ -101,7 +101,7 @@ def test_each_invoice_stays_in_the_schema_of_its_tenant(project):
     shop = project.load("shop", SESSION, example("reference/connections", "def invoice"))
     for tenant in range(TENANTS):
         project.sql(f'CREATE SCHEMA "Firm {tenant}"')
-        project.sql(f'CREATE TABLE "Firm {tenant}".orders AS SELECT generate_series(0, 99) AS id, NULL AS state')
+        project.sql(f"""CREATE TABLE "Firm {tenant}".orders AS SELECT generate_series(0, 99) AS id, 'new' AS state""")
 
     def request(number):
         offset, tenant = divmod(number, TENANTS)
