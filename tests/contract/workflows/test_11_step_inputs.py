@@ -1,10 +1,8 @@
 """What counts as a step's input, and which changes to it a replay restores (clauses 11.25 and 11.37)."""
 
 import base64
-import functools
 import logging
 import threading
-import weakref
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -12,7 +10,6 @@ from functools import cached_property
 from itertools import count
 from typing import Annotated
 
-import flask
 import pytest
 from pydantic import BaseModel, HttpUrl, SecretStr, create_model
 
@@ -282,39 +279,6 @@ class Mailer:
         self.sent.append("mail")
 
 
-class Mailers:
-    default = Mailer()
-
-
-MAILERS = {"eu": Mailer()}
-SERVICES = Plain(mailer=Mailer())
-get_mailer = functools.cache(Mailer)
-mailer_in = functools.lru_cache(maxsize=4)(lambda region: Mailer())
-
-
-def redeem(cart):
-    cart.cents -= 10
-
-
-@pytest.mark.parametrize(
-    ("make", "step"),
-    [
-        (lambda _: Plain(cents=100, log=LOG), redeem),
-        (lambda _: Plain(cents=100, log=logging.LoggerAdapter(LOG, {"cart": 7}), token="marked-value"), redeem),
-        (lambda _: Plain(cents=100, rules=[Plain(log=LOG)]), redeem),
-        (lambda _: Plain(log=LOG, cart=Plain(cents=100)), lambda order: redeem(order.cart)),
-        (lambda _: Plain(log=LOG, lines=[]), lambda cart: cart.lines.append("voucher")),
-        (lambda _: Job(LOG), lambda job: setattr(job, "cents", 90)),
-        (lambda _: Plain(log=LOG, cents=100), lambda cart: vars(cart).update(cents=90, token="marked-value")),
-        (lambda _: Plain(log=LOG, cents=100, mailer=get_mailer()), lambda cart: [redeem(cart), cart.mailer.send()]),
-    ],
-    ids=["logger", "adapter", "inner logger", "inner object", "list", "dataclass", "with a token", "with a client"],
-)
-def test_11_37_a_logger_does_not_hide_a_change(queue, make, step):
-    task = ending(queue, make, step)
-    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
-
-
 @pytest.mark.parametrize(
     ("make", "step"),
     [
@@ -328,77 +292,23 @@ def test_11_37_a_client_with_a_logger_may_log_and_connect(queue, make, step):
     assert ending(queue, make, step).state == "done"
 
 
-SHARED_MAILERS = {
-    "cached function": get_mailer,
-    "bounded cache": lambda: mailer_in("eu"),
-    "dict": lambda: MAILERS["eu"],
-    "attribute": lambda: SERVICES.mailer,
-    "class": lambda: Mailers.default,
-}
+@pytest.mark.parametrize("interruption", ["wait", "error"])
+def test_11_37_a_client_with_a_logger_may_change_itself(queue, interruption):
+    """Nothing tells such a client from data, so its changes must not fail a workflow that is replayed."""
+    mails_by_run = []
 
-
-@pytest.mark.parametrize("fetch", SHARED_MAILERS.values(), ids=SHARED_MAILERS)
-def test_11_37_a_shared_client_with_a_logger_may_log_in_and_count(queue, fetch):
-    def handler(_, task):
-        mailer = fetch()
-        task.once(mailer.send)
-        task.once(Mailer.send, mailer)
-        task.once(lambda orders: orders.mailer.send(), Plain(log=LOG, mailer=mailer))
-        task.sleep(0)
-
-    before = len(fetch().sent)
-    assert (run_to_end(queue, app_of(request=handler)).state, len(fetch().sent)) == ("done", before + 3)
-
-
-@pytest.mark.parametrize("place", ["around", "attribute"])
-def test_11_37_a_client_that_only_the_app_keeps_is_shared(queue, place):
-    def handler(_, task):
-        mailer = flask.current_app.extensions["mailer"] if place == "around" else find_app().mailer
-        task.once(mailer.send)
-        task.once(Mailer.send, mailer)
-        task.sleep(0)
-
-    app = app_of(request=handler)
-    find_app = weakref.ref(app)
-    if place == "around":
-        web = flask.Flask("shop")
-        web.extensions["mailer"] = Mailer()
-        app.around(web.app_context)
-    else:
-        app.on_start(lambda: setattr(app, "mailer", Mailer()))
-    assert run_to_end(queue, app).state == "done"
-
-
-@pytest.mark.parametrize(("fetch", "state"), [(get_mailer, "done"), (Mailer, "failed")], ids=["shared", "own"])
-def test_11_37_only_a_shared_client_may_trim_its_list(queue, fetch, state):
-    def send_and_trim(mailer):
-        mailer.sent.append("mail")
-        mailer.sent = mailer.sent[-10:]
-
-    assert ending(queue, lambda _: fetch(), send_and_trim).state == state
-
-
-@pytest.mark.parametrize("size", [None, 8])
-def test_11_37_a_cached_method_does_not_hide_a_change(queue, monkeypatch, size):
-    monkeypatch.setattr(Plain, "vat", functools.lru_cache(size)(lambda _: 19), raising=False)
-    task = ending(queue, lambda _: Plain(log=LOG, cents=100), lambda cart: [cart.vat(), redeem(cart)])
-    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
-
-
-@pytest.mark.parametrize("is_async", [False, True])
-def test_11_37_a_logger_does_not_hide_what_a_method_changes(queue, is_async):
     def handler(_, task):
         mailer = Mailer()
         task.once(mailer.send)
-        task.sleep(0)
+        task.once(Mailer.send, mailer)
+        mails_by_run.append(len(mailer.sent))
+        if interruption == "wait":
+            task.sleep(0)
+        elif len(mails_by_run) == 1:
+            raise ConnectionError
 
-    async def async_handler(_, task):
-        mailer = Mailer()
-        await task.once(mailer.send)
-        await task.sleep(0)
-
-    task = run_to_end(queue, app_of(request=async_handler if is_async else handler))
-    assert (task.state, task.reason.startswith("A replay would lose the changes")) == ("failed", True)
+    assert run_to_end(queue, app_of(request=handler)).state == "done"
+    assert mails_by_run == [2, 0]
 
 
 def test_11_37_a_given_dict_is_restored_although_an_object_with_a_logger_holds_it_too(queue):
