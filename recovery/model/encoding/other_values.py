@@ -69,7 +69,11 @@ def _compares_values(kind: type) -> bool:
 
 
 def _has_other_members(sent: Set[Any], arrived: Set[Any]) -> bool:
-    """Return whether a member of a set is gone, and one of its own type has come instead."""
+    """Return whether a set has lost or gained members, or one of its own type has come instead of one."""
+    # A conversion may merge members, as "7" and 7 in a `set[int]`.
+    is_converted = bool(sent and arrived) and set(map(type, sent)) != set(map(type, arrived))
+    if len(sent) != len(arrived) and not is_converted:
+        return True
     new = arrived - sent
     new_types = {type(member) for member in new}
     replaced = (member for member in sent - arrived if type(member) in new_types)
