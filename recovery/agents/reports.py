@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from itertools import groupby
+from itertools import dropwhile, groupby
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,6 +36,7 @@ GROK_NO_SESSION: Final = ("Not signed in", "Couldn't start session", "Couldn't i
 CODEX_ERRORS: Final = {
     "usage_limit_reached": (
         "usageLimitExceeded", "apiKeySpendLimitExceeded", "projectSpendLimitExceeded", "organizationSpendLimitExceeded",
+        "gatewaySpendLimitExceeded",
     ),
     "rate_limited": ("rateLimitExceeded",),
     "not_signed_in": ("unauthorized",),
@@ -51,6 +52,8 @@ CODEX_ERRORS: Final = {
     ),
 }  # fmt: skip
 """Maps each `error_code` to the corresponding values of Codex's `codexErrorInfo` field."""
+ACP_QUOTA_EXCEEDED: Final = -32003
+"""The Agent Client Protocol's error code for an account that has reached a limit."""
 TOKEN_COUNTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens", "output_tokens")
 """The usage fields that add up to the token total.
 
@@ -180,22 +183,30 @@ def read_codex_server(log: Sequence[Event]) -> Report:
     report = read_codex(log)
     end = _last(log, "turn.failed")
     ending = _text(end.get("status"))
-    info = _object(end.get("error")).get("codexErrorInfo")
-    kind, details = next(iter(_object(info).items()), (info, None))
-    status = int(_number(_object(details).get("httpStatusCode")) or 0)
-    code = next((code for code, kinds in CODEX_ERRORS.items() if kind in kinds), ending)
+    status, code = _read_codex_error(_object(end.get("error")).get("codexErrorInfo"))
     if _last(log, "error").get("stage") == "start":
         code = NOT_STARTED
-    # With an HTTP error status, the connection worked, and the status is more specific than the code.
-    is_refused = status >= HTTPStatus.BAD_REQUEST
     return replace(
         report,
-        status=status if is_refused else report.status,
-        error_code=ending if is_refused else code,
+        status=status or report.status,
+        error_code=code or ending,
         resets_at=_codex_reset_time(log) if code == "usage_limit_reached" else None,
         denied_tools=_denied_kinds(log),
         unknown_ending=_unknown_ending(ending, ("failed", "interrupted")) if end else "",
     )
+
+
+def _read_codex_error(info: object) -> tuple[int | None, str]:
+    """Return the HTTP error status and the `error_code` for a `codexErrorInfo`, with None and "" for what it lacks.
+
+    The field is a name, such as `"modelNotFound"`, or an object whose only key is the name, such as
+    `{"httpConnectionFailed": {"httpStatusCode": 402}}`.
+    """
+    kind, details = next(iter(_object(info).items()), (info, None))
+    status = int(_number(_object(details).get("httpStatusCode")) or 0)
+    if status >= HTTPStatus.BAD_REQUEST:
+        return status, ""  # The connection worked, whatever the name says.
+    return None, next((code for code, kinds in CODEX_ERRORS.items() if kind in kinds), "")
 
 
 def _codex_reset_time(log: Sequence[Event]) -> float | None:
@@ -245,21 +256,38 @@ def read_acp(log: Sequence[Event]) -> Report:
     message = _last_message(log)
     stop_reason = _text(end.get("stop_reason"))
     has_model_failed = bool(_last(log, "model_failed"))
-    error = last_error(log) or (message.strip() if has_model_failed else stop_reason)
+    error = _codex_acp_error_text(log) or last_error(log) or stop_reason
+    status, code = _read_acp_error(failure)
     return Report(
         message if stop_reason == "end_turn" and not has_model_failed else None,
         _session(log, "session"),
         _acp_tokens(_object(end.get("usage"))),
         _number(_last(log, "cost").get("usd")),
         error=error,
-        status=HTTPStatus.UNAUTHORIZED if failure.get("needs_sign_in") else _status(error),
-        error_code=NOT_STARTED if failure.get("stage") == "start" else stop_reason,
+        status=status or _status(error),
+        error_code=NOT_STARTED if failure.get("stage") == "start" else code or stop_reason,
         began=failure.get("stage") not in ("start", "load"),  # An agent need not report its tool calls.
         denied_tools=_denied_kinds(log),
         lacks_our_tools=bool(end.get("lacks_our_tools")),
         has_ending=bool(end or failure),
         unknown_ending=_unknown_ending(stop_reason, STOP_REASONS) if end else "",
     )
+
+
+def _read_acp_error(failure: Event) -> tuple[int | None, str]:
+    """Return the HTTP error status and the `error_code` for an ACP agent's error, as `_read_codex_error` does."""
+    if failure.get("needs_sign_in"):
+        return HTTPStatus.UNAUTHORIZED, ""
+    if failure.get("code") == ACP_QUOTA_EXCEEDED:  # With this code, codex-acp leaves out the `codexErrorInfo`.
+        return None, "usage_limit_reached"
+    return _read_codex_error(failure.get("codex_error"))
+
+
+def _codex_acp_error_text(log: Sequence[Event]) -> str:
+    """Return Codex's description of its error, which codex-acp sends as a message, or "" if there is none."""
+    # Earlier messages are the model's own, and must not be mistaken for an error.
+    since_failure = list(dropwhile(lambda event: event.get("type") != "model_failed", log))
+    return _last_message(since_failure).strip()
 
 
 def _acp_tokens(usage: Mapping[str, Any]) -> int | None:

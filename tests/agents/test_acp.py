@@ -102,6 +102,37 @@ def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, word
     assert words in (task.reason or task.last_error)
 
 
+def codex_error(info):
+    """The step with which codex-acp 2.18 ends a turn that has failed. It has sent Codex's own text as a message."""
+    return ["error", -32603, "Internal error", {"message": "Codex turn failed.", "codexErrorInfo": info}]
+
+
+def refused(status):
+    return codex_error({"httpConnectionFailed": {"httpStatusCode": status}})
+
+
+@pytest.mark.parametrize(
+    ("steps", "attempts", "words"),
+    [
+        ([refused(402)], 0, "the limit of its account"),
+        in_release([refused(413)], 1, "413"),
+        in_release([codex_error("modelNotFound")], 0, "model's name"),
+        in_release([codex_error("ofALaterVersion")], 1, "ofALaterVersion"),
+        in_release([CODEX_FAILS, ["say", "stream closed before the end"], codex_error("other")], 0, "network"),
+        in_release([CODEX_FAILS, ["say", "Over the usage limit."], codex_error("contextWindowExceeded")], 1, "Over"),
+        in_release([["say", "I added a usage limit."], CODEX_FAILS, ["say", "Bad."], codex_error("other")], 1, "Bad."),
+        in_release([["say", "I added a usage limit."], CODEX_FAILS, codex_error("other")], 1, "Codex turn failed"),
+        in_release([["error", -32003, "No."]], 0, "the limit of its account"),
+        in_release([["error", -32603, "It broke", ["codexErrorInfo"]]], 1, "It broke"),
+    ],
+)
+def test_15_3_the_type_of_an_error_decides(queue, steps, attempts, words):
+    """If the type says nothing, the error's text decides, but never what the model has written before it."""
+    task = work(queue, *steps)
+    assert (task.state, task.attempts) == ("pending", attempts)
+    assert words in task.last_error
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "words"),

@@ -101,11 +101,19 @@ def pause_for_type(info, message="No.", limits=()):
     return obstacle("codex", profile.read(log + [{"type": "limits", "limits": one} for one in limits]), "", profile)
 
 
+def pause_for_type_behind_acp(info, message):
+    failure = {"type": "error", "stage": "prompt", "message": "Internal error", "codex_error": info}
+    log = [{"type": "model_failed"}, {"type": "text", "data": message}, failure]
+    return obstacle("codex-acp", acp.PROFILE.read(log), "", acp.PROFILE)
+
+
+@pytest.mark.parametrize("find_pause", [pause_for_type, pause_for_type_behind_acp])
 @pytest.mark.parametrize(
     ("info", "message", "words"),
     [
         ("rateLimitExceeded", "No.", "limit"),
         ("projectSpendLimitExceeded", "No.", "limit"),
+        ("gatewaySpendLimitExceeded", "No.", "limit"),
         ("unauthorized", "No.", "not signed in"),
         ("modelNotFound", "No.", "model's name"),
         ("serverOverloaded", "No.", "no answer"),
@@ -118,8 +126,8 @@ def pause_for_type(info, message="No.", limits=()):
         ([{}], "No.", None),
     ],
 )
-def test_15_13_the_type_of_an_error_decides(info, message, words):
-    pause = pause_for_type(info, message)
+def test_15_13_the_type_of_an_error_decides(find_pause, info, message, words):
+    pause = find_pause(info, message)
     assert pause is None if words is None else words in str(pause)
 
 
@@ -163,12 +171,13 @@ def test_any_output_gives_a_report_that_can_be_stored():
     failure = {"message": "No.", "codexErrorInfo": {"httpConnectionFailed": {"httpStatusCode": 503}}}
     samples += [{"type": "turn.failed", "status": "failed", "error": failure}]
     samples += [{"type": "turn.failed", "status": "failed", "error": {"codexErrorInfo": "usageLimitExceeded"}}]
+    samples += [{"type": "model_failed"}, {"type": "error", "code": -32603, "codex_error": failure["codexErrorInfo"]}]
     samples += [{"type": "limits", "limits": {"limitId": "codex", "primary": {"usedPercent": 100, "resetsAt": 1}}}]
     for _ in range(500):
         lines = [json.dumps(damaged(event, chance)).encode() for event in chance.sample(samples, 8)]
         lines += [b"{" + chance.randbytes(20), lines[0][: chance.randrange(40)], b'{"a":' + b"[" * 2_000]
         output = b"\n".join(chance.sample(lines, 9)).decode(errors="replace")
-        for name, profile in {**PROFILES, "codex-server": codex_server.profile([])}.items():
+        for name, profile in {**PROFILES, "codex-server": codex_server.profile([]), "acp": acp.PROFILE}.items():
             report = profile.read(events(output))
             assert json.dumps([result_of(report), report.error], allow_nan=False, ensure_ascii=False).encode()
             assert report.session is None or report.session.isalnum()

@@ -57,8 +57,8 @@ class Agent:
     def stop(self, reason):
         return {"result": {"stopReason": reason, "usage": {"inputTokens": 2, "outputTokens": 3, "totalTokens": 5}}}
 
-    def error(self, code, message):
-        return {"error": {"code": code, "message": message}}
+    def error(self, code, message, data=None):
+        return {"error": {"code": code, "message": message, "data": data}}
 
     def die_once(self, leaves_a_child=False):
         if not Path("died").exists():

@@ -73,7 +73,7 @@ class AcpClient:
             case {"session_update": "usage_update", "cost": {"currency": "USD", "amount": amount}}:
                 emit("cost", usd=amount)
             case {"field_meta": {"codex": {"threadStatus": {"type": "systemError"}}}}:
-                emit("model_failed")  # codex-acp then sends the error as a message, and ends with `end_turn`.
+                emit("model_failed")  # codex-acp then sends the error as a message, and may end with `end_turn`.
 
     async def request_permission(
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
@@ -164,7 +164,8 @@ class Turn:
         except acp.RequestError as error:
             needs_sign_in = error.code == acp.RequestError.auth_required().code
             details = "" if error.data is None else f": {json.dumps(error.data, ensure_ascii=False)}"
-            self._fail(f"{error}{details}", needs_sign_in=needs_sign_in)
+            codex_error = error.data.get("codexErrorInfo") if isinstance(error.data, dict) else None
+            self._fail(f"{error}{details}", needs_sign_in=needs_sign_in, code=error.code, codex_error=codex_error)
         except CannotStart as error:
             self._fail(str(error))
         except TimeoutError:
@@ -183,10 +184,10 @@ class Turn:
             return reason == "end_turn"
         return False
 
-    def _fail(self, message: str, *, needs_sign_in: bool = False) -> None:
+    def _fail(self, message: str, *, needs_sign_in: bool = False, **fields: Any) -> None:
         if self._stage == "load" and not needs_sign_in:
             message = f"{NO_SESSION}: {message}"
-        emit("error", stage=self._stage, message=message, needs_sign_in=needs_sign_in)
+        emit("error", stage=self._stage, message=message, needs_sign_in=needs_sign_in, **fields)
 
     async def _open_session(self) -> str:
         hello = await self._agent.initialize(protocol_version=acp.PROTOCOL_VERSION)
