@@ -60,12 +60,12 @@ class Host:
 
 HOSTS = {
     "claude": Host(
-        "claude-agent-sdk==0.2.195", "claude_agent_sdk/_bundled/claude", "@anthropic-ai/claude-code",
+        "claude-agent-sdk==0.2.207", "claude_agent_sdk/_bundled/claude", "@anthropic-ai/claude-code",
         "Bash", ("--allowedTools", "Bash"),
         (("--", "--permission-mode", "acceptEdits", "--allowedTools", "Bash"), ("--",)),
     ),
     "codex": Host(
-        "openai-codex==0.167.0", "codex_cli_bin/bin/codex", "@openai/codex",
+        "openai-codex==0.173.0", "codex_cli_bin/bin/codex", "@openai/codex",
         "exec_command", (), (("--",), ("--", "-c", "sandbox_mode=read-only")),
     ),
     "grok": Host(
@@ -81,14 +81,14 @@ HOSTS |= {
         arguments=("claude-agent-acp",),
         acp_options=(*ALLOW, "--mode", "default"),
         access=((*ALLOW, "--mode", "acceptEdits", "--", "claude-agent-acp"), ("--", "claude-agent-acp")),
-        adapter="@agentclientprotocol/claude-agent-acp@0.49.0",
+        adapter="@agentclientprotocol/claude-agent-acp@0.119.2",
     ),
     "codex-acp": replace(
         HOSTS["codex"],
         arguments=("codex-acp",),
         acp_options=(*ALLOW, "--mode", "workspace-write"),
         access=(("--mode", "workspace-write", "--", "codex-acp"), ("--mode", "read-only", "--", "codex-acp")),
-        adapter="@agentclientprotocol/codex-acp@2.13.0",
+        adapter="@agentclientprotocol/codex-acp@2.18.0",
     ),
     "grok-acp": replace(
         HOSTS["grok"],

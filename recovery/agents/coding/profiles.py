@@ -127,7 +127,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         attaches_files=True,
         budget_option="--max-budget-usd",
         saved_cost=saved_cost_of_claude,
-        tested=("claude 2.1.348", "claude 2.1.358"),
+        tested=("claude 2.1.348", "claude 2.1.358", "claude 2.1.361"),
     ),
     "codex": Profile(
         start=("codex", "exec", "{arguments}", "--json", "--skip-git-repo-check", "-"),
@@ -147,7 +147,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         no_key=("Missing environment variable",),
         tools=tools_of_codex,
         reports_cost=False,
-        tested=("codex 0.167.0", "codex 0.177.4"),
+        tested=("codex 0.167.0", "codex 0.173.0", "codex 0.177.4", "codex 0.183.0"),
     ),
     "grok": Profile(
         start=("grok", "--output-format", "streaming-json", "--session-id", "{session}", "{arguments}",
