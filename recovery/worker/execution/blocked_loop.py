@@ -55,6 +55,11 @@ class BlockedLoopWatch:
 
     def check(self, attempts: Sequence[Attempt]) -> None:
         """Take one sample if the loop stands still. Call this several times a second, with the running attempts."""
+        # The loop's thread may leave a frame while it is read, and the host of an embedded worker may close its loop.
+        with suppress(Exception):
+            self._check(attempts)
+
+    def _check(self, attempts: Sequence[Attempt]) -> None:
         in_loop = [attempt for attempt in attempts if attempt.code.is_running and self._threads.task_of(attempt)]
         now = time.monotonic()
         if self._has_answered.is_set():
@@ -69,8 +74,7 @@ class BlockedLoopWatch:
     def _ask(self, now: float) -> None:
         self._asked_at = now
         self._has_answered.clear()
-        with suppress(RuntimeError):  # The host of an embedded worker may have closed its loop.
-            self._threads.loop.call_soon_threadsafe(self._has_answered.set)
+        self._threads.loop.call_soon_threadsafe(self._has_answered.set)
 
     def _sample(self, attempts: Sequence[Attempt]) -> _Sample | None:
         """Return None if the loop runs none of these attempts, but for example a request of the host."""

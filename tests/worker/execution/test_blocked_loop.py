@@ -183,3 +183,22 @@ def test_4_13_an_embedded_worker_does_not_blame_a_task_for_its_host(queue, datab
     queue.send(export.message(blocks=culprit == "task", waits=True))
     asyncio.run(serve())
     assert len(warnings()) == (culprit == "task")
+
+
+@pytest.mark.parametrize("part", ["_attempt_in_context", "_frames_of", "_frame_to_name"])
+def test_4_13_a_sample_that_fails_stops_nothing_and_a_later_one_counts(queue, block, warnings, monkeypatch, part):
+    """The loop's thread may leave a frame while the watch is reading it."""
+    app = App()
+    read = getattr(blocked_loop, part)
+
+    def fail_once(*_):
+        monkeypatch.setattr(blocked_loop, part, read)
+        raise AttributeError
+
+    @app.task(name="export")
+    async def export():
+        block(8)
+
+    monkeypatch.setattr(blocked_loop, part, fail_once)
+    run(queue, app, export.message())
+    assert warnings() == [f"The function export blocks the event loop at {place_of(export)}"]
