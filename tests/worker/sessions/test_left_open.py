@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
@@ -15,6 +16,7 @@ from recovery.repositories import AsyncInboxRepository, InboxRepository
 from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable
 from recovery.worker import Worker
+from recovery.worker.sessions.uncommitted import OpenWork
 from tests.worker.sessions.mail import coroutines, mail_of, mails, run
 from tests.worker.sessions.shop import Point, plain
 from tests.worker.sessions.shop import shop as shop
@@ -281,6 +283,73 @@ def test_4_25_a_pools_thread_does_not_pass_a_transaction_to_the_next_task(shop):
         book = shop.app.task(lambda order_id: pool.submit(work, order_id).result(), name="book", max_attempts=1)
         tasks = run(shop, book.message(1), book.message(2))
     assert ([task.state for task in tasks], shop.points()) == (["failed", "done"], [2])
+
+
+@plain
+@pytest.mark.parametrize("open_bind", [Session, sa.Engine.connect], ids=["session", "connection"])
+@pytest.mark.parametrize("ending", ["close", "commit", "rollback", "exception"])
+def test_4_25_a_send_that_a_pools_job_closes_without_a_commit_fails_the_task(shop, open_bind, ending):
+    def announce():
+        with suppress(KeyError), open_bind(shop.engine) as bind:
+            bind.begin()
+            shop.queue.on(bind).send("mail", {"to": "ada"})
+            if ending == "exception":
+                raise KeyError
+            getattr(bind, ending)()
+
+    with ThreadPoolExecutor(1) as pool:
+        (task,) = run(shop, shop.app.task(lambda: pool.submit(announce).result(), name="book").message())
+    assert (task.state, "never committed" in (task.reason or "")) in [("failed", True), ("done", False)]
+    assert (task.state == "failed", mails(shop.queue)) == (ending == "close", ["ada"] if ending == "commit" else [])
+
+
+@plain
+@pytest.mark.parametrize("open_bind", [Session, sa.Engine.connect], ids=["session", "connection"])
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+@pytest.mark.parametrize("moment", ["before the check", "after the check"])
+def test_4_25_a_pools_job_may_end_its_transaction_after_the_handler(shop, monkeypatch, open_bind, ending, moment):
+    has_sent, may_end, jobs = threading.Event(), threading.Event(), []
+    check_committed = OpenWork.check_committed
+
+    def announce():
+        with open_bind(shop.engine) as bind:
+            bind.begin()
+            shop.queue.on(bind).send("mail", {"to": "ada"})
+            has_sent.set()
+            assert may_end.wait(30)
+            getattr(bind, ending)()
+
+    def check_and_end_job(work):
+        """On SQLite, the task cannot be stored while the job has its transaction."""
+        try:
+            if moment == "after the check":
+                check_committed(work)
+        finally:
+            may_end.set()
+            jobs[0].result()
+        check_committed(work)
+
+    @shop.app.task
+    def book():
+        jobs.append(pool.submit(announce))
+        assert has_sent.wait(30)
+
+    monkeypatch.setattr(OpenWork, "check_committed", check_and_end_job)
+    with ThreadPoolExecutor(1) as pool:
+        (task,) = run(shop, book.message())
+    assert (task.state, mails(shop.queue)) == ("done", ["ada"] if ending == "commit" else [])
+
+
+@plain
+def test_4_25_a_handler_may_commit_what_its_job_has_sent(shop):
+    @shop.app.task
+    def book():
+        with Session(shop.engine) as session, ThreadPoolExecutor(1) as pool:
+            pool.submit(lambda: shop.queue.on(session).send("mail", {"to": "ada"})).result()
+            session.commit()
+
+    (task,) = run(shop, book.message())
+    assert (task.state, mails(shop.queue)) == ("done", ["ada"])
 
 
 @coroutines
