@@ -1,5 +1,7 @@
 """`get` applies its loader options to an object that the session has kept from an ended transaction (clause 4.26)."""
 
+from contextvars import Context
+
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import (
@@ -28,11 +30,25 @@ class Base(DeclarativeBase):
     pass
 
 
+class Customer(Base):
+    __tablename__ = "customers"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    stock: Mapped[int] = mapped_column(default=0)
+
+
+class Tag(Base):
+    __tablename__ = "tags"
+    name: Mapped[str] = mapped_column(primary_key=True)
+    price: Mapped[int] = mapped_column(sa.ForeignKey("lines.price"))
+    line: Mapped["Line"] = relationship(back_populates="tags")
+
+
 class Line(Base):
     __tablename__ = "lines"
     price: Mapped[int] = mapped_column(primary_key=True)
     order_id: Mapped[int] = mapped_column(sa.ForeignKey("orders.id"))
     stock: Mapped[int] = mapped_column(default=0)
+    tags: Mapped[list[Tag]] = relationship(back_populates="line", order_by=Tag.name)
 
 
 class Order(Base):
@@ -41,6 +57,8 @@ class Order(Base):
     state: Mapped[str] = mapped_column(default="new")
     rank: Mapped[int] = query_expression()
     lines: Mapped[list[Line]] = relationship(order_by=Line.price)
+    customer_id: Mapped[int] = mapped_column(sa.ForeignKey("customers.id"))
+    customer: Mapped[Customer] = relationship()
 
 
 CHEAP = {
@@ -61,7 +79,7 @@ EARLIER = {
 def _order(shop):
     Base.metadata.create_all(shop.engine)
     with sessionmaker(shop.engine).begin() as session:
-        session.add(Order(id=1, lines=[Line(price=price) for price in (10, 20, 90)]))
+        session.add(Order(id=1, customer=Customer(), lines=[Line(price=price) for price in (10, 20, 90)]))
 
 
 def prices(order):
@@ -261,16 +279,80 @@ def test_4_26_a_narrow_get_leaves_readable_what_the_row_had(shop):
     assert shop.run(total.message()).result == ["paid", 3]
 
 
-@plain
-def test_4_26_an_eager_get_reads_the_related_rows_afresh_too(shop):
-    @shop.task()
-    def refund(session):
-        order = session.get(Order, 1)
-        line = order.lines[0]
-        session.close()
-        with shop.engine.begin() as connection:
-            connection.execute(sa.update(Line).values(stock=5))
-        session.get(Order, 1, options=[selectinload(Order.lines)])
-        return line.stock
+def related_row(order, name):
+    return order.lines[0] if name == "lines" else order.customer
 
-    assert shop.run(refund.message()).result == 5
+
+def restock(shop):
+    """Set the stock of all related rows to 50, as another process would."""
+
+    def update():
+        with shop.engine.begin() as connection:
+            connection.execute(sa.update(Line).values(stock=50))
+            connection.execute(sa.update(Customer).values(stock=50))
+
+    Context().run(update)
+
+
+@pytest.mark.parametrize("name", ["lines", "customer"])
+@pytest.mark.parametrize("load", [joinedload, selectinload, raiseload])
+def test_4_49_a_get_with_options_hides_no_conflict_on_a_related_row(shop, name, load):
+    runs = []
+
+    @shop.task()
+    def sell(session):
+        order = session.get(Order, 1)
+        row = related_row(order, name)
+        runs.append(stock := row.stock)
+        session.close()
+        restock(shop)
+        session.get(Order, 1, options=[load(getattr(Order, name))])
+        row.stock = stock - 1
+        return row.stock
+
+    assert (shop.run(sell.message()).result, runs) == (49, [0, 50])
+
+
+@plain
+@pytest.mark.parametrize("name", ["lines", "customer"])
+@pytest.mark.parametrize("reason", ["joined before", "locked", "populate_existing", "not held", "later query"])
+def test_4_26_a_related_row_is_still_read_afresh_where_it_would_be_without_the_options(shop, name, reason):
+    @shop.task(max_attempts=1)
+    def sell(session):
+        options = [joinedload(getattr(Order, name))]
+        order = session.get(Order, 1, options=options if reason == "joined before" else [])
+        held = [related_row(order, name)]
+        if reason == "not held":
+            held.clear()
+        session.close()
+        restock(shop)
+        lock = {"of": Order} if reason == "locked" else None
+        session.get(Order, 1, options=options, with_for_update=lock, populate_existing=reason == "populate_existing")
+        if reason == "later query":
+            session.scalars(sa.select(type(held[0]))).all()
+        row = related_row(order, name)
+        row.stock -= 1
+        return row.stock
+
+    assert shop.run(sell.message()).result == 49
+
+
+@plain
+@pytest.mark.parametrize("earlier", [lazyload, joinedload, selectinload])
+@pytest.mark.parametrize("load", [joinedload, selectinload])
+def test_4_26_the_options_of_a_get_apply_to_the_collections_of_related_rows(shop, earlier, load):
+    def add_line(price):
+        with sessionmaker(shop.engine).begin() as session:
+            session.add(Line(order_id=1, price=price, tags=[Tag(name=f"{letter}{price}") for letter in "abc"]))
+
+    @shop.task()
+    def label(session):
+        order = session.get(Order, 1, options=[earlier(Order.lines).options(earlier(Line.tags))])
+        tags = [tag for line in order.lines for tag in line.tags if tag.line is line]
+        session.close()
+        Context().run(add_line, 2)
+        session.get(Order, 1, options=[load(Order.lines).options(load(Line.tags.and_(Tag.name >= "b")))])
+        return [len(tags), [tag.name for line in order.lines for tag in vars(line)["tags"]]]
+
+    add_line(1)
+    assert shop.run(label.message()).result == [3, ["b1", "c1", "b2", "c2"]]
