@@ -9,9 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 
 from recovery import (
     InboxRepository,
+    Message,
     Misconfigured,
     Queue,
     Settings,
@@ -96,6 +98,33 @@ def test_10_1_an_error_that_ends_the_whole_transaction_keeps_its_cause(own_engin
         connection.exec_driver_sql("PRAGMA max_page_count = 1").close()  # The file is full.
         with pytest.raises(Unavailable, match="disk is full"):
             InboxRepository(connection, SETTINGS).send("default", {"text": "x" * 500_000})
+
+
+@pytest.mark.parametrize("open_bind", [Session, sa.Engine.connect], ids=["session", "connection"])
+@pytest.mark.parametrize("cause", ["full disk", "trigger"])
+def test_9_4_an_error_that_ends_the_callers_transaction_says_so_and_no_commit_passes(own_engine, open_bind, cause):
+    trigger = "CREATE TRIGGER refuse BEFORE INSERT ON tasks BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
+    with open_bind(own_engine) as bind:
+        send(bind)
+        bind.execute(sa.text(trigger if cause == "trigger" else "PRAGMA max_page_count = 1")).close()
+        with pytest.raises(StatementFailed if cause == "trigger" else Unavailable, match="whole transaction") as error:
+            InboxRepository(bind, SETTINGS).send_all([Message("default", {"text": "x" * 500})] * 100)
+        with pytest.raises(sa.exc.PendingRollbackError):
+            bind.commit()
+        bind.rollback()
+        send(bind)
+        bind.commit()
+    assert "Nothing was changed" not in str(error.value)
+    assert count_rows(own_engine, "tasks") == [1]
+
+
+def test_9_4_a_full_disk_that_undoes_only_the_call_leaves_the_callers_transaction(own_engine):
+    with own_engine.begin() as connection:
+        send(connection)
+        connection.exec_driver_sql("PRAGMA max_page_count = 1").close()
+        with pytest.raises(Unavailable, match="Nothing was changed"):
+            InboxRepository(connection, SETTINGS).send("default", {"text": "x" * 50_000})
+    assert count_rows(own_engine, "tasks") == [1]
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has autocommit since Python 3.12")
