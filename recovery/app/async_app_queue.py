@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial, partialmethod
+from functools import partial
 from operator import methodcaller
 from typing import Any, ParamSpec, TypeVar
 
-from recovery.app.database_choice import CHANGING_METHODS, READING_METHODS, SENDING_METHODS, AppDatabase
+from recovery.app.database_choice import AppDatabase, forward_methods
 from recovery.app.session_sends import AwaitedInbox, task_session
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue
@@ -65,9 +65,4 @@ class AsyncAppQueue(AsyncQueue):
         return await self._with_sync(methodcaller(method, *args, **kwargs))
 
 
-for _name in SENDING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_send, _name))
-for _name in CHANGING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_change, _name))
-for _name in READING_METHODS:
-    setattr(AsyncAppQueue, _name, partialmethod(AsyncAppQueue.forward_read, _name))
+forward_methods(AsyncAppQueue)

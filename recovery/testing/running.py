@@ -76,10 +76,8 @@ def run_claimable(
     The clock does not move. To reach a retry or a delayed task, advance the clock and call this again. `hooks=False`
     skips the App's `on_start` and `on_stop` hooks. Schedules fire as in a worker, unless you pass `schedules=False`.
     """
-    handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    worker = _DrainingWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
-    worker.chores.fires_schedules = schedules
+    worker = _DrainingWorker(queue, handler, hooks=hooks, schedules=schedules, queues=queues, report=outcomes.append)
     worker.run(drain=True)
     return outcomes
 
@@ -93,10 +91,8 @@ async def run_claimable_async(
     schedules: bool = True,
 ) -> list[Outcome]:
     """Run every task that is claimable now, like `run_claimable`, but in an async test's event loop."""
-    handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    worker = _DrainingWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
-    worker.chores.fires_schedules = schedules
+    worker = _DrainingWorker(queue, handler, hooks=hooks, schedules=schedules, queues=queues, report=outcomes.append)
     await worker.run_async(drain=True)
     return outcomes
 
@@ -127,8 +123,8 @@ def run_request(
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
-    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
-    worker.follow(task_id, answers, events, schedules=schedules)
+    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, schedules=schedules)
+    worker.follow(task_id, answers, events)
     worker.run(drain=True)
     return queue.explain(task_id).task
 
@@ -144,10 +140,10 @@ async def run_request_async(
     schedules: bool = True,
 ) -> Task:
     """Run a task and its child tasks, like `run_request`, but in an async test's event loop."""
-    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
+    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, schedules=schedules)
     if await asyncio.to_thread(worker.queue.task, task_id) is None:
         raise NotFound(task_id)
-    worker.follow(task_id, answers, events, schedules=schedules)
+    worker.follow(task_id, answers, events)
     await worker.run_async(drain=True)
     explanation = await asyncio.to_thread(worker.queue.explain, task_id)
     return explanation.task
@@ -316,8 +312,11 @@ class _DrainingWorker(Worker):
 
     _state_class = _DrainingState
 
-    def __init__(self, queue: Queue | AsyncQueue, handler: Handler | App, **options: Any) -> None:
-        super().__init__(queue, handler, **options)
+    def __init__(
+        self, queue: Queue | AsyncQueue, handler: Handler | App, *, schedules: bool, hooks: bool = True, **options: Any
+    ) -> None:
+        super().__init__(queue, handler if hooks else _without_lifespan(handler), owner="test", **options)
+        self.chores.fires_schedules = schedules
         self.hook_tasks.is_in_test = True
         if is_redirected(self.queue):
             self.is_always_inline = True
@@ -356,9 +355,8 @@ class _RequestWorker(_DrainingWorker):
     execution_state: _RequestState
     _state_class = _RequestState
 
-    def follow(self, task_id: str, answers: Answers, events: Mapping[str, Payload] | None, *, schedules: bool) -> None:
+    def follow(self, task_id: str, answers: Answers, events: Mapping[str, Payload] | None) -> None:
         """Make this worker run until a task has ended. The arguments are those of `run_request`."""
-        self.chores.fires_schedules = schedules
         state = self.execution_state
         state.task_id = task_id
         state.events = events
