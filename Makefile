@@ -171,6 +171,7 @@ baselines: setup ## measure all published figures again, also in Docker, in abou
 	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
+	$(BIN)/recovery bench sending --tasks 1000 --only recovery,pgqueuer,procrastinate,no-queue --sqlite --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench senders --sqlite --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --full --sqlite --container --delay-ms 10 --workers 1,8,16,32 --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded --rounds 3 $(PUBLISHED)

@@ -31,7 +31,8 @@ def test_each_result_reaches_its_client_and_each_reply_is_booked_once(project):
     answers = [status.task_status(project.queue, ack.task_id) for ack in acks]
     assert [(body["result"], code) for body, code in answers] == [(f"{number}.pdf", 200) for number in NUMBERS]
 
-    project.save("books", "print = lambda reply: note('replies', reply)", example("reference/service", "def book"))
+    receiver, _ = example("reference/service", "def book").split("with Queue.open")  # The rest sends its own task.
+    project.save("books", "print = lambda reply: note('replies', reply)", receiver)
     assert project.start("recovery deliver --to sqlite:///receiver.db --apply books:book --drain").wait() == 0
     assert sorted(json.loads(reply)["result"] for reply in notes("replies")) == sorted(project.results(acks))
 
