@@ -100,6 +100,7 @@ def batches() -> App:
     chunks.add_function(app, prefix)
     stem = Path(os.environ[STEM_VARIABLE])
     quick_tasks.add_function(app, stem, SLOTS["batches"] + _prefetch_of(stem.name))
+    quick_tasks.record_locked_results(stem)
     app.on_start(_history)  # This is how the torture finds the process.
     return app
 
