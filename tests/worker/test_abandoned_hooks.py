@@ -333,7 +333,9 @@ def mark(session, task):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("expiring", [50, pytest.param(10_000, marks=pytest.mark.release(part="tortures"))])
+@pytest.mark.parametrize(
+    "expiring", [50, pytest.param(10_000, marks=[pytest.mark.release(part="tortures"), pytest.mark.timeout(900)])]
+)
 def test_4_40_kills_cancels_and_expiries_end_each_row_once(command, database_url, engine, expiring):
     (command.folder / "jobs.py").write_text(JOBS.replace("URL", repr(engine.url.render_as_string(hide_password=False))))
     work = ("work", "--app", "jobs:app", "--slots", "4", "--lease-seconds", "2")
