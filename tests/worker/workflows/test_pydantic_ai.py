@@ -168,7 +168,9 @@ def test_11_35_a_tool_of_an_mcp_server_is_a_step(shop, ai, tmp_path):
     from pydantic_ai.mcp import MCPToolset
 
     posts = tmp_path / "posts"
-    server = MCPToolset(StdioTransport(sys.executable, ["-c", MCP_SERVER, str(posts)], keep_alive=False), id="office")
+    transport = StdioTransport(sys.executable, ["-c", MCP_SERVER, str(posts)], keep_alive=False)
+    # On a busy machine, the server's imports take longer than the five seconds that the client waits by default.
+    server = MCPToolset(transport, id="office", init_timeout=60)
     agent = with_tools(ai, ai.agent(("post", {"text": "Hello."}), ("approve", {}), toolsets=[server]))
 
     async def handler(_, task):
