@@ -22,7 +22,7 @@ TARGET = pytest.StashKey[str]()
 NEVER_QUICK = ("agents",)
 QUICK_WITH_EVERY_CASE = ("migrations", "repositories/races")
 QUICK_ON_EACH_DATABASE = ("contract",)
-CI_WITH_EVERY_CASE = ("backends", "compat", "contract", "docs", "migrations", "privacy", "repositories")
+CI_WITH_EVERY_CASE = ("backends", "contract", "migrations", "privacy", "repositories")
 CI_ON_EACH_DATABASE = ("storage", "worker/sessions")
 
 

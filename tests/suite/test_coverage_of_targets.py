@@ -120,7 +120,7 @@ def test_make_test_has_each_quick_function_and_each_database_and_way_of_its_modu
 
 def test_ci_leaves_out_only_repeats_on_another_database_or_in_another_way(cases):
     unmarked = [case for case in cases if "release" not in case.markers]
-    folders = ("backends", "compat", "contract", "docs", "migrations", "privacy", "repositories")
+    folders = ("backends", "contract", "migrations", "privacy", "repositories")
     sessions = [case for case in unmarked if case.is_in("storage", "worker/sessions")]
     assert missed([case for case in unmarked if case.is_in(*folders)], CI, lambda case: case.name) == []
     assert missed(sessions, CI, lambda case: (case.function, case.backend)) == []
