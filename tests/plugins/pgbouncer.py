@@ -35,8 +35,8 @@ def socket_folder(postgres_server):
     file = folder / "pgbouncer.ini"
     file.write_text(CONFIGURATION.format(**server, folder=folder, connections=SERVER_CONNECTIONS))
     give_to_server_user(folder)
-    # The shell ends PgBouncer when its input ends, and so when the tests end in whatever way. It waits for
-    # that end, so that PgBouncer cannot remove its socket while the folder is being deleted.
+    # The shell kills PgBouncer when its input closes, which also happens if the tests crash. It then waits until
+    # PgBouncer has exited, so that nothing changes the folder while it is being deleted.
     script = '"$0" -q "$1" <&- & read -r line; kill -KILL $!; wait'
     guard = subprocess.Popen(["/bin/sh", "-c", script, program, file], stdin=subprocess.PIPE, **server_user())
     until = time.monotonic() + START_SECONDS
